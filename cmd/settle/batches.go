@@ -35,21 +35,28 @@ func (s *shell) batchesCommand() *cli.Command {
 		s.command("cancel", "cancel a batch and its remaining members, after confirmation", "ID", s.withBatches(s.batchesCancel), []cli.Flag{dryRunFlag(), yesFlag()}))
 }
 
-// withBatches returns an action that calls do with the batches of the queue table. id is the
-// command's argument, if it takes one.
-func (s *shell) withBatches(do func(ctx context.Context, cmd *cli.Command, bs *batch.Batches, id string) error) cli.ActionFunc {
+// batchRequest is the input of a subcommand of `settle batches`.
+type batchRequest struct {
+	id                   string // the argument, if the command takes one
+	state, parent, after string
+	limit                int
+}
+
+// withBatches returns an action that calls do with the batches of the queue table.
+func (s *shell) withBatches(do func(context.Context, *batch.Batches, batchRequest) error) cli.ActionFunc {
 	return func(ctx context.Context, cmd *cli.Command) error {
+		r := batchRequest{id: cmd.Args().First(), state: cmd.String("state"), parent: cmd.String("parent"), after: cmd.String("after"), limit: cmd.Int("limit")}
+		err := s.args.none("name the queue table with -table")
 		if cmd.ArgsUsage != "" {
-			if _, err := arguments(cmd, "ID"); err != nil {
-				return err
-			}
-		} else if cmd.NArg() > 0 {
-			return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; name the queue table with -table", cmd.Args().First()))
+			_, err = s.args.take("ID")
 		}
-		if n := cmd.Int("limit"); cmd.IsSet("limit") && (n < 1 || n > 1000) {
-			return usageErrorf("invalid -limit %d; use 1 to 1000", n)
+		if err != nil {
+			return err
 		}
-		t, err := s.openDatabase(cmd, "batches exist only in queue tables")
+		if cmd.IsSet("limit") && (r.limit < 1 || r.limit > 1000) {
+			return usageErrorf("invalid -limit %d; use 1 to 1000", r.limit)
+		}
+		t, err := s.openDatabase("batches exist only in queue tables")
 		if err != nil {
 			return err
 		}
@@ -64,7 +71,7 @@ func (s *shell) withBatches(do func(ctx context.Context, cmd *cli.Command, bs *b
 		if bs.Table().Batch == "" {
 			return usageErrorf("table %q has no batch_id column; name another table with -table, or add the column with settle migrate or the SQL from settle init -tables queue@VERSION,batch", t.table.Name)
 		}
-		switch err = do(ctx, cmd, bs, cmd.Args().First()); {
+		switch err = do(ctx, bs, r); {
 		case errors.Is(err, batch.ErrNoTable):
 			return usageErrorf("table %q: %w; create it with settle migrate or the SQL from settle init -tables batch", t.table.Name, batch.ErrNoTable)
 		case errors.Is(err, batch.ErrNotFound):
@@ -84,15 +91,15 @@ func (t *sqlBackend) batches(ctx context.Context) (*batch.Batches, error) {
 }
 
 // batchesList is `settle batches list`.
-func (s *shell) batchesList(ctx context.Context, cmd *cli.Command, bs *batch.Batches, _ string) error {
-	state := batch.State(strings.ToLower(cmd.String("state")))
+func (s *shell) batchesList(ctx context.Context, bs *batch.Batches, r batchRequest) error {
+	state := batch.State(strings.ToLower(r.state))
 	if state != "" && !slices.Contains(batch.States(), state) {
-		return usageErrorf("invalid -state %q; use one of %v", cmd.String("state"), batch.States())
+		return usageErrorf("invalid -state %q; use one of %v", r.state, batch.States())
 	}
-	page, next, err := bs.List(ctx, batch.Query{State: state, Parent: cmd.String("parent"), After: cmd.String("after"), Limit: cmd.Int("limit")})
+	page, next, err := bs.List(ctx, batch.Query{State: state, Parent: r.parent, After: r.after, Limit: r.limit})
 	var rows []table.Row
 	for _, b := range page {
-		if cmd.Bool("json") {
+		if s.json {
 			err = cmp.Or(err, s.printJSON(b))
 			continue
 		}
@@ -102,7 +109,7 @@ func (s *shell) batchesList(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 	}
 	if len(rows) > 0 {
 		s.print(table.Row{"id", "name", "state", "total", "pending", "succeeded", "failures", "unknown", "created", "finished", "parent"}, rows)
-	} else if err == nil && !cmd.Bool("json") {
+	} else if err == nil && !s.json {
 		s.note("no matching batches")
 	}
 	if next != "" {
@@ -112,8 +119,8 @@ func (s *shell) batchesList(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 }
 
 // batchesClose is `settle batches close`.
-func (s *shell) batchesClose(ctx context.Context, cmd *cli.Command, bs *batch.Batches, id string) error {
-	b, err := bs.Batch(id).Status(ctx)
+func (s *shell) batchesClose(ctx context.Context, bs *batch.Batches, r batchRequest) error {
+	b, err := bs.Batch(r.id).Status(ctx)
 	if err != nil {
 		return err
 	}
@@ -122,26 +129,26 @@ func (s *shell) batchesClose(ctx context.Context, cmd *cli.Command, bs *batch.Ba
 	switch {
 	case b.State != batch.Open:
 		result = fmt.Sprintf("nothing was changed: batch %s is not open; its state is %s", b.ID, b.State)
-	case cmd.Bool("dry-run"):
+	case s.dryRun:
 		result = "dry run: " + object + " would be closed"
 	default:
-		if err := s.confirm(cmd, "close "+object+", and run its completion jobs even if members are missing?"); err != nil {
+		if err := s.confirm("close " + object + ", and run its completion jobs even if members are missing?"); err != nil {
 			return err
 		}
-		if err := bs.Batch(id).Close(ctx); err != nil {
+		if err := bs.Batch(r.id).Close(ctx); err != nil {
 			return err
 		}
 	}
-	if cmd.Bool("json") {
-		return s.printJSON(map[string]any{"id": b.ID, "was_open": b.State == batch.Open, "pending": b.Pending, "dry_run": cmd.Bool("dry-run")})
+	if s.json {
+		return s.printJSON(map[string]any{"id": b.ID, "was_open": b.State == batch.Open, "pending": b.Pending, "dry_run": s.dryRun})
 	}
 	_, err = fmt.Fprintln(s.out, result)
 	return err
 }
 
 // batchesCancel is `settle batches cancel`.
-func (s *shell) batchesCancel(ctx context.Context, cmd *cli.Command, bs *batch.Batches, id string) error {
-	b, err := bs.Batch(id).Status(ctx)
+func (s *shell) batchesCancel(ctx context.Context, bs *batch.Batches, r batchRequest) error {
+	b, err := bs.Batch(r.id).Status(ctx)
 	if err == nil && !b.Finished.IsZero() && b.State != batch.Cancelled {
 		err = fmt.Errorf("nothing was changed: %w: its state is %s", batch.ErrFinished, b.State)
 	}
@@ -150,17 +157,17 @@ func (s *shell) batchesCancel(ctx context.Context, cmd *cli.Command, bs *batch.B
 	}
 	object := fmt.Sprintf("batch %s with %s", b.ID, count(b.Pending, "pending member", "pending members"))
 	done := "dry run: %s would be cancelled\n"
-	if !cmd.Bool("dry-run") {
-		if err := s.confirm(cmd, "permanently cancel "+object+"?"); err != nil {
+	if !s.dryRun {
+		if err := s.confirm("permanently cancel " + object + "?"); err != nil {
 			return err
 		}
-		if err := bs.Batch(id).Cancel(ctx); err != nil {
-			return explainIncompleteCancel(ctx, bs.Batch(id), b.Pending, err)
+		if err := bs.Batch(r.id).Cancel(ctx); err != nil {
+			return explainIncompleteCancel(ctx, bs.Batch(r.id), b.Pending, err)
 		}
 		done = "%s cancelled\n"
 	}
-	if cmd.Bool("json") {
-		return s.printJSON(map[string]any{"id": b.ID, "pending": b.Pending, "dry_run": cmd.Bool("dry-run")})
+	if s.json {
+		return s.printJSON(map[string]any{"id": b.ID, "pending": b.Pending, "dry_run": s.dryRun})
 	}
 	_, err = fmt.Fprintf(s.out, done, object)
 	return err

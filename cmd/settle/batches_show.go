@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -20,8 +19,8 @@ import (
 const shownPending = 5
 
 // batchesShow is `settle batches show`.
-func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Batches, id string) error {
-	b := bs.Batch(id)
+func (s *shell) batchesShow(ctx context.Context, bs *batch.Batches, r batchRequest) error {
+	b := bs.Batch(r.id)
 	st, err := b.Status(ctx)
 	if err != nil {
 		return err
@@ -30,7 +29,7 @@ func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 	if err != nil {
 		return err
 	}
-	failed, next, err := b.Members(ctx, batch.MemberQuery{State: batch.MemberFailed, After: cmd.String("after"), Limit: cmd.Int("limit")})
+	failed, next, err := b.Members(ctx, batch.MemberQuery{State: batch.MemberFailed, After: r.after, Limit: r.limit})
 	if err != nil {
 		return err
 	}
@@ -38,7 +37,7 @@ func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 	if err != nil {
 		return err
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		return s.printJSON(struct {
 			batch.Status
 			Failed  []any        `json:"failed"`
@@ -53,20 +52,20 @@ func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 		s.printMembers("pending job", pending)
 	}
 	if morePending != "" {
-		s.note("\nfor all pending members, run: settle%s batches members -state pending %s", repeatedFlags(cmd), st.ID)
+		s.note("\nfor all pending members, run: settle%s batches members -state pending %s", s.repeatedFlags(), st.ID)
 	}
 	if len(failed) > 0 {
 		fmt.Fprintln(s.out)
 		s.printMembers("failed job", failed)
 	}
-	if !st.Finished.IsZero() && next == "" && cmd.String("after") == "" && len(failed) < st.Failures()-st.FailedChildren {
+	if !st.Finished.IsZero() && next == "" && r.after == "" && len(failed) < st.Failures()-st.FailedChildren {
 		s.note("\nthe counts are from the finish; some failed members have since been redriven or deleted")
 	}
 	if next != "" {
 		s.note("\nfor more failed members, add -after %s", shellQuote(next))
 	}
 	if st.State == batch.Open {
-		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or you run: settle%s batches close %s", repeatedFlags(cmd), st.ID)
+		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or you run: settle%s batches close %s", s.repeatedFlags(), st.ID)
 	} else if st.Finished.IsZero() && st.Pending == 0 && stall == nil {
 		s.note("\nno member is pending; if the batch does not finish, check that a process runs the batch service: rt.Add(batches)")
 	}
@@ -100,21 +99,21 @@ func (s *shell) printBatch(b *batch.Status, stall *batch.Stall) {
 }
 
 // batchesMembers is `settle batches members`.
-func (s *shell) batchesMembers(ctx context.Context, cmd *cli.Command, bs *batch.Batches, id string) error {
-	state := batch.MemberState(strings.ToLower(cmd.String("state")))
+func (s *shell) batchesMembers(ctx context.Context, bs *batch.Batches, r batchRequest) error {
+	state := batch.MemberState(strings.ToLower(r.state))
 	if state != "" && !slices.Contains(batch.MemberStates(), state) {
-		return usageErrorf("invalid -state %q; use one of %v", cmd.String("state"), batch.MemberStates())
+		return usageErrorf("invalid -state %q; use one of %v", r.state, batch.MemberStates())
 	}
-	page, next, err := bs.Batch(id).Members(ctx, batch.MemberQuery{State: state, After: cmd.String("after"), Limit: cmd.Int("limit")})
+	page, next, err := bs.Batch(r.id).Members(ctx, batch.MemberQuery{State: state, After: r.after, Limit: r.limit})
 	switch {
 	case err != nil:
 		return err
-	case cmd.Bool("json"):
+	case s.json:
 		for _, m := range membersJSON(page) {
 			err = cmp.Or(err, s.printJSON(m))
 		}
 	case len(page) == 0:
-		s.note("no matching members; for child batches, run: settle%s batches list -parent %s", repeatedFlags(cmd), shellQuote(id))
+		s.note("no matching members; for child batches, run: settle%s batches list -parent %s", s.repeatedFlags(), shellQuote(r.id))
 	default:
 		s.printMembers("job", page)
 	}

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/triage"
@@ -35,12 +33,12 @@ type brokerQueue struct {
 	deadErr error // why the dead letters could not be counted
 }
 
-// readBroker reads the queues that the arguments name, and those that the control table knows. ctl may
+// readBroker reads the queues with the given names, and those that the control table knows. ctl may
 // be nil. With an error, it still returns the queues that it has found.
-func readBroker(ctx context.Context, cmd *cli.Command, b brokerServer, ctl *control.Control) ([]brokerQueue, error) {
+func readBroker(ctx context.Context, b brokerServer, ctl *control.Control, names []string) ([]brokerQueue, error) {
 	recorded, err := recordedSources(ctx, b, ctl)
 	var sources []control.Source
-	for _, name := range cmd.Args().Slice() {
+	for _, name := range names {
 		place, complete := b.placeOf(name)
 		i := slices.IndexFunc(recorded, func(s control.Source) bool {
 			return s.Place.ControlName() == name || triage.DefaultName(s.Place) == place.ControlName()
@@ -65,7 +63,7 @@ func readBroker(ctx context.Context, cmd *cli.Command, b brokerServer, ctl *cont
 	seen := make(map[string]bool)
 	for i, s := range sources {
 		if !seen[s.Place.ControlName()] {
-			queues = append(queues, brokerQueue{Watched: control.Watched{Source: b.source(s.Place), DeadLetter: s.DeadLetter}, named: i < cmd.NArg()})
+			queues = append(queues, brokerQueue{Watched: control.Watched{Source: b.source(s.Place), DeadLetter: s.DeadLetter}, named: i < len(names)})
 		}
 		seen[s.Place.ControlName()] = true
 	}

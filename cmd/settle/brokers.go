@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -37,19 +35,18 @@ func brokerOf(kind string) (brokerKind, bool) {
 }
 
 // namesBroker reports whether -url names a broker.
-func namesBroker(cmd *cli.Command) bool {
-	kind, _, _ := parseURL(cmd.String("url"))
+func (s *shell) namesBroker() bool {
+	kind, _, _ := parseURL(s.url)
 	_, isBroker := brokerOf(kind)
 	return isBroker
 }
 
 // checkBrokerArguments validates the arguments of a command that takes queues only for a broker.
-func checkBrokerArguments(cmd *cli.Command) error {
-	err := misplacedURL(cmd.Args().Slice()...)
-	if err == nil && cmd.NArg() > 0 && !namesBroker(cmd) {
-		return usageErrorf("unexpected argument %q; the command shows all queues of the database in -url", cmd.Args().First())
+func (s *shell) checkBrokerArguments() error {
+	if s.namesBroker() {
+		return nil
 	}
-	return err
+	return s.args.none("the command shows all queues of the database in -url")
 }
 
 // urlForms lists the forms of -url, for help and errors.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"runtime/debug"
 	"strings"
@@ -101,7 +100,7 @@ func (s *shell) commands() *cli.Command {
 		Writer:                s.out,
 		ErrWriter:             s.errs,
 		ExitErrHandler:        func(context.Context, *cli.Command, error) {}, // run reports errors and sets the exit code
-		Before:                checkScope,
+		Before:                s.parseShared,
 		Action:                s.group,
 		OnUsageError:          onUsageError,
 		Commands: []*cli.Command{
@@ -167,7 +166,7 @@ func (s *shell) commands() *cli.Command {
 // command builds a subcommand. An invalid flag prints a one-line error instead of the help page.
 func (s *shell) command(name, usage, args string, action cli.ActionFunc, flags []cli.Flag, below ...*cli.Command) *cli.Command {
 	return &cli.Command{
-		Name: name, Usage: usage, ArgsUsage: args, Action: action, Flags: flags, Commands: below,
+		Name: name, Usage: usage, ArgsUsage: args, Before: s.parseShared, Action: action, Flags: flags, Commands: below,
 		OnUsageError: onUsageError, DisableSliceFlagSeparator: true, // a header value may contain a comma
 	}
 }
@@ -185,7 +184,7 @@ func (s *shell) group(_ context.Context, cmd *cli.Command) error {
 	}
 	for _, name := range names {
 		if cmd = cmd.Command(name); cmd == nil {
-			return cmp.Or(misplacedURL(name), usageErrorf("unknown command %q; see %s -help", name, strings.Join(path, " ")))
+			return usageErrorf("unknown command %q; see %s -help", name, strings.Join(path, " "))
 		}
 		path = append(path, name)
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/spelling"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -24,22 +25,19 @@ import (
 // This file pauses and resumes queues in all processes. limits.go changes their limits.
 
 // openControl returns the control table in -control-url, or else in -url. It does not connect.
-func openControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
-	db, end, err := openControlDatabase(cmd)
+func (s *shell) openControl() (_ *control.Control, end func(), err error) {
+	db, end, err := s.openControlDatabase()
 	if err != nil {
 		return nil, nil, err
 	}
-	return newControl(cmd, &sqlBackend{db: db}), end, nil
+	return s.newControl(&sqlBackend{db: db}), end, nil
 }
 
-func openControlDatabase(cmd *cli.Command) (_ *engine.Database, end func(), err error) {
-	if err := misplacedURL(cmd.String("control-table")); err != nil {
-		return nil, nil, err
-	}
-	kind, address, err := parseURL(cmp.Or(cmd.String("control-url"), cmd.String("url")))
+func (s *shell) openControlDatabase() (_ *engine.Database, end func(), err error) {
+	kind, address, err := parseURL(cmp.Or(s.controlURL, s.url))
 	_, isBroker := brokerOf(kind)
 	switch {
-	case err != nil && cmd.String("control-url") != "":
+	case err != nil && s.controlURL != "":
 		return nil, nil, usageErrorf("%s", strings.Replace(err.Error(), "-url", "-control-url", 1))
 	case err != nil:
 		return nil, nil, err
@@ -54,49 +52,49 @@ func openControlDatabase(cmd *cli.Command) (_ *engine.Database, end func(), err 
 }
 
 // optionalControl is like openControl, but returns nil for a broker without -control-url.
-func optionalControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
-	if namesBroker(cmd) && cmd.String("control-url") == "" {
+func (s *shell) optionalControl() (_ *control.Control, end func(), err error) {
+	if s.namesBroker() && s.controlURL == "" {
 		return nil, func() {}, nil
 	}
-	return openControl(cmd)
+	return s.openControl()
 }
 
-// repeatedControlFlags is like [repeatedFlags], for the control table.
-func repeatedControlFlags(cmd *cli.Command) (flags string) {
-	if cmd.String("control-url") != os.Getenv("SETTLE_CONTROL_URL") {
+// repeatedControlFlags is like [target.repeatedFlags], for the control table.
+func (s *shell) repeatedControlFlags() (flags string) {
+	if s.controlURL != os.Getenv("SETTLE_CONTROL_URL") {
 		flags = " -control-url CONTROL_URL"
 	}
-	if table := cmd.String("control-table"); table != cmp.Or(os.Getenv("SETTLE_CONTROL_TABLE"), control.DefaultTable) {
+	if table := s.control; table != cmp.Or(os.Getenv("SETTLE_CONTROL_TABLE"), control.DefaultTable) {
 		flags += " -control-table " + shellQuote(table)
 	}
 	return flags
 }
 
-func newControl(cmd *cli.Command, db control.DB) *control.Control {
-	schema, table := splitName(controlTable(cmd))
+func (s *shell) newControl(db control.DB) *control.Control {
+	schema, table := splitName(s.controlTable())
 	return control.New(db, control.Options{Schema: schema, Table: table, Logger: slog.New(slog.DiscardHandler)})
 }
 
 // controlledQueues returns the queues of the control table, and explains a missing table.
-func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Control) ([]control.Queue, error) {
+func (s *shell) controlledQueues(ctx context.Context, ctl *control.Control) ([]control.Queue, error) {
 	all, err := ctl.Queues(ctx)
 	if errors.Is(err, control.ErrNoTable) {
-		err = missingControl(ctx, cmd)
+		err = s.missingControl(ctx)
 	}
 	return all, err
 }
 
 // withControl calls do with the control table and its queues. The context of do ends after
 // requestTimeout.
-func withControl(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, []control.Queue) error) error {
-	ctl, end, err := openControl(cmd)
+func (s *shell) withControl(ctx context.Context, do func(context.Context, *control.Control, []control.Queue) error) error {
+	ctl, end, err := s.openControl()
 	if err != nil {
 		return err
 	}
 	defer end()
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	all, err := controlledQueues(ctx, cmd, ctl)
+	all, err := s.controlledQueues(ctx, ctl)
 	if err != nil {
 		return err
 	}
@@ -104,13 +102,13 @@ func withControl(ctx context.Context, cmd *cli.Command, do func(context.Context,
 }
 
 // withQueue calls do with the state of the queue that the command's argument names.
-func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, control.Queue) error) error {
-	args, err := arguments(cmd, "QUEUE")
+func (s *shell) withQueue(ctx context.Context, do func(context.Context, *control.Control, control.Queue) error) error {
+	args, err := s.args.take("QUEUE")
 	if err != nil {
 		return err
 	}
-	return withControl(ctx, cmd, func(ctx context.Context, ctl *control.Control, all []control.Queue) error {
-		q, err := s.resolveWithWarning(ctx, cmd, all, args[0])
+	return s.withControl(ctx, func(ctx context.Context, ctl *control.Control, all []control.Queue) error {
+		q, err := s.resolveWithWarning(ctx, all, args[0])
 		if err != nil {
 			return err
 		}
@@ -120,18 +118,18 @@ func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context
 
 // withQueues calls do for each queue that the arguments or -queue select. It checks all names first.
 // Each call has its own requestTimeout.
-func (s *shell) withQueues(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, control.Queue) error) error {
-	if !coversSeveral(cmd) {
-		args, err := arguments(cmd, "QUEUE...")
+func (s *shell) withQueues(ctx context.Context, do func(context.Context, *control.Control, control.Queue) error) error {
+	if !s.coversSeveral() {
+		args, err := s.args.take("QUEUE...")
 		if err != nil {
 			return err
 		}
 		if slices.Contains(args, "") {
-			return usageErrorf("an argument is empty; usage: %s", usage(cmd))
+			return usageErrorf("an argument is empty; usage: %s", s.args.usage)
 		}
 	}
-	return withControl(ctx, cmd, func(lookup context.Context, ctl *control.Control, all []control.Queue) error {
-		queues, err := s.selectControlled(lookup, cmd, all)
+	return s.withControl(ctx, func(lookup context.Context, ctl *control.Control, all []control.Queue) error {
+		queues, err := s.selectControlled(lookup, all)
 		if err != nil {
 			return err
 		}
@@ -151,12 +149,12 @@ func (s *shell) withQueues(ctx context.Context, cmd *cli.Command, do func(contex
 }
 
 // selectControlled returns the queues that -queue selects, or else those of the arguments.
-func (s *shell) selectControlled(ctx context.Context, cmd *cli.Command, all []control.Queue) (queues []control.Queue, err error) {
-	if coversSeveral(cmd) {
-		return s.controlQueues(ctx, cmd, all)
+func (s *shell) selectControlled(ctx context.Context, all []control.Queue) (queues []control.Queue, err error) {
+	if s.coversSeveral() {
+		return s.controlQueues(ctx, all)
 	}
-	for _, name := range cmd.Args().Slice() {
-		q, err := s.resolveWithWarning(ctx, cmd, all, name)
+	for _, name := range s.args.values {
+		q, err := s.resolveWithWarning(ctx, all, name)
 		if err != nil {
 			return nil, err
 		}
@@ -165,9 +163,62 @@ func (s *shell) selectControlled(ctx context.Context, cmd *cli.Command, all []co
 	return queues, nil
 }
 
+// controlQueues returns the queues of the control table that -queue selects, sorted by name. A
+// pattern matches the plain names in the command's table or subscription, or else control names.
+func (s *shell) controlQueues(ctx context.Context, all []control.Queue) ([]control.Queue, error) {
+	var former, names []string
+	for _, q := range all {
+		former = append(former, q.Former...)
+	}
+	for _, q := range all {
+		if !slices.Contains(former, q.Name) { // a change to the current name covers it
+			names = append(names, q.Name)
+		}
+	}
+	var selected []control.Queue
+	for _, pattern := range s.args.patterns {
+		if !strings.Contains(pattern, wildcard) {
+			q, err := s.resolveWithWarning(ctx, all, pattern)
+			if err != nil {
+				return nil, err
+			}
+			selected = append(selected, q)
+			continue
+		}
+		qualified, unqualified := s.controlNames(pattern)
+		found := matching(names, qualified, unqualified)
+		if len(found) == 0 {
+			found = slices.DeleteFunc(matching(names, pattern), func(name string) bool {
+				return strings.Contains(name, "/") && !strings.Contains(pattern, "/") // j* must not select jobs/emails
+			})
+		}
+		if len(found) == 0 {
+			return nil, usageErrorf("-queue %q matches no queue that a consumer has used; settle limits lists them", pattern)
+		}
+		for _, q := range all {
+			if slices.Contains(found, q.Name) {
+				selected = append(selected, q)
+			}
+		}
+	}
+	slices.SortFunc(selected, func(a, b control.Queue) int { return cmp.Compare(a.Name, b.Name) })
+	return slices.CompactFunc(selected, func(a, b control.Queue) bool { return a.Name == b.Name }), nil
+}
+
+// matching returns the names that match the first of the patterns that matches any.
+func matching(names []string, patterns ...string) []string {
+	for _, pattern := range patterns {
+		found := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !tablejobs.Matches(pattern, name) })
+		if len(found) > 0 {
+			return found
+		}
+	}
+	return nil
+}
+
 // resolveWithWarning is like resolve, and warns of a name that no consumer has used.
-func (s *shell) resolveWithWarning(ctx context.Context, cmd *cli.Command, all []control.Queue, name string) (control.Queue, error) {
-	q, err := s.resolve(ctx, cmd, all, name)
+func (s *shell) resolveWithWarning(ctx context.Context, all []control.Queue, name string) (control.Queue, error) {
+	q, err := s.resolve(ctx, all, name)
 	if err == nil && !q.Known {
 		s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that uses app.New or Runtime.Control", q.Name)
 	}
@@ -176,29 +227,29 @@ func (s *shell) resolveWithWarning(ctx context.Context, cmd *cli.Command, all []
 
 // controlNames returns the control name of a queue in the command's table or subscription. unqualified
 // is the name that a service stores without a schema, or in release 6133a07.
-func controlNames(cmd *cli.Command, name string) (qualified, unqualified string) {
+func (s *shell) controlNames(name string) (qualified, unqualified string) {
 	place := settle.Place{Queue: name}
-	kind, _, _ := parseURL(cmd.String("url"))
+	kind, _, _ := parseURL(s.url)
 	broker, _ := brokerOf(kind)
 	unqualified = name
-	switch schema, table := splitName(queueTable(cmd)); {
+	switch schema, table := splitName(s.queueTable()); {
 	case placeholderAddresses[kind] != "":
 		unqualified = table + "/" + name
 		place.Schema = schema
 		place.Queue = unqualified
 	case broker.subscriptions:
 		place.Broker = kind
-		place.Subscription = cmd.String("subscription")
+		place.Subscription = s.subscription
 		unqualified += "/" + place.Subscription
 	}
 	return place.ControlName(), unqualified
 }
 
 // resolve finds a queue by its name in the control table, or by the name that the other commands take.
-func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Queue, name string) (control.Queue, error) {
-	kind, _, _ := parseURL(cmd.String("url"))
+func (s *shell) resolve(ctx context.Context, all []control.Queue, name string) (control.Queue, error) {
+	kind, _, _ := parseURL(s.url)
 	isTable := placeholderAddresses[kind] != ""
-	qualified, unqualified := controlNames(cmd, name)
+	qualified, unqualified := s.controlNames(name)
 	name = triage.CurrentName(all, name, name)
 	full := triage.CurrentName(all, qualified, unqualified)
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
@@ -210,11 +261,11 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 		return found[0], nil
 	case len(found) == 2:
 		return control.Queue{}, usageErrorf("both %q and %q exist; write %[2]q for the second, or for the first set -url to its broker and -control-url to the database", name, full)
-	case isTable && s.tableHas(ctx, cmd, name):
+	case isTable && s.tableHas(ctx, name):
 		return control.Queue{Name: full}, nil
-	case isTable && (cmd.Bool("allow-unknown") || locate(ctx, cmd, name).flag != ""):
+	case isTable && (s.allowUnknown || s.locate(ctx, name).flag != ""):
 		return control.Queue{Name: name}, nil
-	case cmd.Bool("allow-unknown"):
+	case s.allowUnknown:
 		return control.Queue{Name: full}, nil
 	}
 	var known []string
@@ -233,8 +284,8 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 }
 
 // tableHas reports whether the queue table has rows of the named queue.
-func (s *shell) tableHas(ctx context.Context, cmd *cli.Command, name string) bool {
-	t, err := s.openDatabase(cmd, "")
+func (s *shell) tableHas(ctx context.Context, name string) bool {
+	t, err := s.openDatabase("")
 	if err != nil {
 		return false
 	}
@@ -249,52 +300,59 @@ func (s *shell) tableHas(ctx context.Context, cmd *cli.Command, name string) boo
 
 // pause is `settle pause`.
 func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
-	var until time.Time
-	var err error
-	switch {
-	case cmd.IsSet("for") && cmd.IsSet("until"):
-		return usageErrorf("-for and -until cannot be combined")
-	case cmd.IsSet("for") && cmd.Duration("for") <= 0:
-		return usageErrorf("invalid -for %v; write a positive duration, such as 30m", cmd.Duration("for"))
-	case cmd.IsSet("until"):
-		if until, err = time.Parse(time.RFC3339, cmd.String("until")); err != nil || !until.After(time.Now()) {
-			return usageErrorf("invalid -until %q; write a future time in the form 2026-12-17T03:00:00Z, or use -for 2h", cmd.String("until"))
-		}
+	duration, until, err := pauseEndOf(cmd)
+	if err != nil {
+		return err
 	}
-	return s.withQueues(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
-		if cmd.IsSet("for") {
-			until = time.Now().Add(cmd.Duration("for"))
+	return s.withQueues(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+		if duration > 0 {
+			until = time.Now().Add(duration)
 		}
 		q.Paused = true
 		q.PausedUntil = until
-		return s.applyControl(cmd, q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, control.Exactly(q.Name), until) })
+		return s.applyControl(q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, control.Exactly(q.Name), until) })
 	})
 }
 
+// pauseEndOf returns -for and -until. At most one is not zero.
+func pauseEndOf(cmd *cli.Command) (duration time.Duration, until time.Time, err error) {
+	switch duration = cmd.Duration("for"); {
+	case cmd.IsSet("for") && cmd.IsSet("until"):
+		err = usageErrorf("-for and -until cannot be combined")
+	case cmd.IsSet("for") && duration <= 0:
+		err = usageErrorf("invalid -for %v; write a positive duration, such as 30m", duration)
+	case cmd.IsSet("until"):
+		if until, err = time.Parse(time.RFC3339, cmd.String("until")); err != nil || !until.After(time.Now()) {
+			err = usageErrorf("invalid -until %q; write a future time in the form 2026-12-17T03:00:00Z, or use -for 2h", cmd.String("until"))
+		}
+	}
+	return duration, until, err
+}
+
 // resume is `settle resume`.
-func (s *shell) resume(ctx context.Context, cmd *cli.Command) error {
-	return s.withQueues(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+func (s *shell) resume(ctx context.Context, _ *cli.Command) error {
+	return s.withQueues(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		done := "resumed"
 		if !q.Paused {
 			done = "not paused"
 		}
 		q.Paused = false
 		q.PausedUntil = time.Time{}
-		return s.applyControl(cmd, q, done, func() error { return ctl.Resume(ctx, control.Exactly(q.Name)) })
+		return s.applyControl(q, done, func() error { return ctl.Resume(ctx, control.Exactly(q.Name)) })
 	})
 }
 
 // applyControl makes a change unless this is a dry run, and prints it. q is the state after the change.
-func (s *shell) applyControl(cmd *cli.Command, q control.Queue, done string, change func() error) error {
+func (s *shell) applyControl(q control.Queue, done string, change func() error) error {
 	value := controlJSON(q)
 	prefix := ""
-	if cmd.Bool("dry-run") {
+	if s.dryRun {
 		value["dry_run"] = true
 		prefix = "dry run: "
 	} else if err := change(); err != nil {
 		return err
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		return s.printJSON(value)
 	}
 	_, err := fmt.Fprintf(s.out, "%s%s: %s\n", prefix, line(q.Name, 3*wide), printable(done))

@@ -37,7 +37,7 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	switch {
 	case !each:
 		listed, err = s.listCauses(ctx, cmd, d)
-	case coversSeveral(cmd):
+	case s.coversSeveral():
 		listed, err = s.listEachOfSeveral(ctx, cmd, d.parts())
 	default:
 		listed, err = s.listEach(ctx, cmd, &d.deadSelection)
@@ -45,12 +45,12 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	if err != nil || listed > 0 {
 		return err
 	}
-	if err := s.checkDeadName(ctx, cmd, d.server, d.dlq); err != nil {
+	if err := s.checkDeadName(ctx, d.server, d.dlq); err != nil {
 		return err
 	}
 	switch {
-	case cmd.Bool("json"):
-	case d.all && !coversSeveral(cmd):
+	case s.json:
+	case d.all && !s.coversSeveral():
 		s.note("%s: no dead letters", d.name)
 	default:
 		s.note("%s: no dead letters match", d.name)
@@ -59,11 +59,11 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 }
 
 // checkDeadName reports a misspelled dead-letter queue in the argument, after nothing was found in it.
-func (s *shell) checkDeadName(ctx context.Context, cmd *cli.Command, srv server, dlq string) error {
-	if coversSeveral(cmd) || strings.HasPrefix(dlq, outboxPrefix) || strings.HasPrefix(dlq, tablePrefix) {
+func (s *shell) checkDeadName(ctx context.Context, srv server, dlq string) error {
+	if s.coversSeveral() || strings.HasPrefix(dlq, outboxPrefix) || strings.HasPrefix(dlq, tablePrefix) {
 		return nil
 	}
-	return s.checkName(ctx, cmd, srv, dlq, acceptUnknown)
+	return s.checkName(ctx, srv, dlq, acceptUnknown)
 }
 
 // listCauses prints a row for each cause of each part, and commands that act on the first row.
@@ -87,7 +87,7 @@ func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, d *deadScope) 
 		return 0, nil
 	}
 	slices.SortStableFunc(all, func(a, b *causeGroup) int { return cmp.Compare(b.Letters, a.Letters) })
-	if cmd.Bool("json") {
+	if s.json {
 		for _, g := range all {
 			err = errors.Join(err, s.printJSON(g))
 		}
@@ -100,7 +100,7 @@ func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, d *deadScope) 
 
 // suggestRedrive prints commands that act on the first row, whose dead letters are in c.
 func (s *shell) suggestRedrive(cmd *cli.Command, c *deadSelection, first *causeGroup) {
-	again := "settle" + repeatedFlags(cmd) + " dead"
+	again := "settle" + s.repeatedFlags() + " dead"
 	target := flagIfSet("from", c.filter.From)
 	if cmd.Bool("allow-live") {
 		target += " -allow-live"
@@ -111,9 +111,9 @@ func (s *shell) suggestRedrive(cmd *cli.Command, c *deadSelection, first *causeG
 	target += " " + shellQuote(c.dlq)
 	s.note("\nshow the example:      %s show%s %s", again, target, shellQuote(first.Example))
 	s.note("redrive the first row: %s redrive -cause-id %s%s%s", again, first.ID, c.flags(cmd), target)
-	if coversSeveral(cmd) {
+	if s.coversSeveral() {
 		queues := ""
-		for _, pattern := range cmd.StringSlice("queue") {
+		for _, pattern := range s.args.patterns {
 			queues += flagIfSet("queue", pattern)
 		}
 		s.note("in all these queues:   %s redrive -cause-id %s%s%s", again, first.ID, c.flags(cmd), queues)
@@ -139,7 +139,7 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection
 	switch {
 	case searches(cmd) && query.Limit > 0:
 		return s.search(ctx, cmd, c.queue, query)
-	case cmd.Bool("json"):
+	case s.json:
 		return s.export(ctx, c.queue, query, letterOf)
 	}
 	query.Preview = previewBytes
@@ -153,7 +153,7 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection
 	if err != nil || len(letters) == 0 {
 		return 0, err
 	}
-	s.printLetters(cmd, letters)
+	s.printLetters(letters)
 	if next != "" {
 		s.note("\nfor the next page, add -after %s", shellQuote(next))
 	}
@@ -163,14 +163,14 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection
 // search prints a page of the dead letters that it finds within -timeout.
 func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue, query deadletter.Query) (listed int, err error) {
 	query.Preview = previewBytes
-	if cmd.Bool("json") {
+	if s.json {
 		query.Preview = display.Limit
 	}
 	page, err := deadletter.Search(ctx, q, query, cmd.Duration("timeout"))
-	if cmd.Bool("json") {
+	if s.json {
 		err = errors.Join(err, s.exportListed(ctx, q, page.Letters, letterOf))
 	} else if len(page.Letters) > 0 {
-		s.printLetters(cmd, page.Letters)
+		s.printLetters(page.Letters)
 	}
 	if err == nil && query.Newest && !page.Newest {
 		s.note("%s: the oldest are first; the broker cannot search from the newest", q.Name())
@@ -185,11 +185,11 @@ func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue
 	return len(page.Letters), err
 }
 
-func (s *shell) printLetters(cmd *cli.Command, letters []*deadletter.Letter) {
+func (s *shell) printLetters(letters []*deadletter.Letter) {
 	rows := make([]table.Row, len(letters))
 	for i, l := range letters {
 		queue := ""
-		if coversSeveral(cmd) {
+		if s.coversSeveral() {
 			queue = l.To
 		}
 		rows[i] = table.Row{line(queue, wide), line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), causePattern(l.Cause), preview(l.Message.Body, l.Size)}
@@ -240,21 +240,21 @@ func (s *shell) exportListed(ctx context.Context, q deadletter.Queue, listed []*
 
 // deadShow is `settle dead show`.
 func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.queueArguments(ctx, cmd, "DLQ", "ID")
+	args, err := s.deadArgumentsOf(ctx, cmd, "DLQ", "ID")
 	switch {
 	case err != nil:
 		return err
 	case len(args) < 2:
-		return usageErrorf("missing ID; usage: %s (settle dead list -each prints the IDs)", usage(cmd))
-	case cmd.Bool("raw") && cmd.Bool("json"):
+		return usageErrorf("missing ID; usage: %s (settle dead list -each prints the IDs)", s.args.usage)
+	case cmd.Bool("raw") && s.json:
 		return usageErrorf("-raw and -json cannot be combined")
 	}
-	srv, err := s.open(cmd)
+	srv, err := s.open()
 	if err != nil {
 		return err
 	}
 	defer srv.close()
-	queue, err := deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
+	queue, err := s.deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
 	if err != nil {
 		return err
 	}
@@ -267,7 +267,7 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 	}
 	job := deadJob(ctx, srv, args[0], l)
 	switch {
-	case cmd.Bool("json"):
+	case s.json:
 		out := letterOf(l)
 		out.jobRecord = recordOf(job)
 		return s.printJSON(out)

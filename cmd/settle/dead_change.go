@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -36,7 +35,7 @@ func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
 }
 
 func (s *shell) deadDelete(ctx context.Context, cmd *cli.Command) error {
-	return s.changeDead(ctx, cmd, deadChange{doing: "deleting", done: "deleted", confirms: !cmd.Bool("yes"), do: deadletter.Delete})
+	return s.changeDead(ctx, cmd, deadChange{doing: "deleting", done: "deleted", confirms: !s.yes, do: deadletter.Delete})
 }
 
 func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange) error {
@@ -63,13 +62,13 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 		if err := s.checkDestination(ctx, cmd, d.server, d.dlq); err != nil {
 			return err
 		}
-		if err := d.forgetSharedOrigin(ctx, cmd); err != nil {
+		if err := s.forgetSharedOrigin(ctx, cmd, d); err != nil {
 			return err
 		}
 	}
 	asked := len(d.filter.IDs)
 	total := cmp.Or(asked, s.progressTotal(ctx, d))
-	confirms := to.confirms && !cmd.Bool("dry-run")
+	confirms := to.confirms && !s.dryRun
 	if confirms {
 		if total, err = s.confirmDelete(ctx, &d.deadSelection, total); err != nil {
 			return err
@@ -77,24 +76,24 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 		asked = max(asked, total)
 	}
 	r, byQueue, err := s.applyToDead(ctx, cmd, d, to, total)
-	if coversSeveral(cmd) && !confirms { // the question has listed them
+	if s.coversSeveral() && !confirms { // the question has listed them
 		s.noteShares(byQueue, deadLetters)
 	}
 	if r.Done+r.Refused+r.Expired == 0 {
 		if err == nil {
-			err = s.checkDeadName(ctx, cmd, d.server, d.dlq)
+			err = s.checkDeadName(ctx, d.server, d.dlq)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	// The error comes first: after an early end, the other IDs were not checked.
-	return cmp.Or(err, s.report(cmd, d.name, to.done, r, asked))
+	return cmp.Or(err, s.report(d.name, to.done, r, asked))
 }
 
 // applyToDead changes the parts of d in turn, and stops at the first error.
 func (s *shell) applyToDead(ctx context.Context, cmd *cli.Command, d *deadScope, to deadChange, total int) (sum deadletter.Result, byQueue shares, err error) {
-	dryRun := cmd.Bool("dry-run")
+	dryRun := s.dryRun
 	if dryRun {
 		to.doing = "counting"
 	}
@@ -124,12 +123,12 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 		return usageErrorf("-to is empty; give it a value or remove it")
 	case strings.HasPrefix(dlq, outboxPrefix): // its records go to a broker
 		return nil
-	case to != "" && knownGroups(ctx, cmd, srv).Used[to]: // it may have no rows
+	case to != "" && s.knownGroups(ctx, srv).Used[to]: // it may have no rows
 		return nil
 	case to != "":
-		return s.checkName(ctx, cmd, srv, to, rejectUnknown)
+		return s.checkName(ctx, srv, to, rejectUnknown)
 	case from != "" && !srv.recordsOrigin(dlq):
-		return s.checkName(ctx, cmd, srv, from, warnUnknown)
+		return s.checkName(ctx, srv, from, warnUnknown)
 	}
 	return nil
 }
@@ -198,30 +197,9 @@ func (c *deadSelection) restrictToPresent(ctx context.Context, visit func(*deadl
 	return n, err
 }
 
-// askYesNo asks the user a yes-or-no question.
-func (s *shell) askYesNo(question string) bool {
-	fmt.Fprintf(s.errs, "%s [y/N] ", printable(question))
-	answer, _ := bufio.NewReader(s.in).ReadString('\n')
-	answer = strings.ToLower(strings.TrimSpace(answer))
-	return answer == "y" || answer == "yes"
-}
-
-// confirm returns nil if -yes is set or the user agrees.
-func (s *shell) confirm(cmd *cli.Command, question string) error {
-	switch {
-	case cmd.Bool("yes"):
-		return nil
-	case !s.interactive:
-		return usageErrorf("%s needs confirmation, but the input is not a terminal; add -yes, or -dry-run to change nothing", cmd.Name)
-	case !s.askYesNo(question):
-		return errors.New("nothing was changed")
-	}
-	return nil
-}
-
 // report prints the result of a change. Its error says which dead letters were not changed.
-func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, asked int) error {
-	if cmd.Bool("json") {
+func (s *shell) report(dlq, done string, r deadletter.Result, asked int) error {
+	if s.json {
 		type refusal struct {
 			ID  string `json:"letter"`
 			Why string `json:"why"`
@@ -234,7 +212,7 @@ func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, 
 		if r.Expired > 0 {
 			result["expired"] = r.Expired
 		}
-		if cmd.Bool("dry-run") {
+		if s.dryRun {
 			result["done"] = 0
 			result["dry_run"] = true
 			result["matched"] = r.Done
@@ -243,7 +221,7 @@ func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, 
 			return err
 		}
 	} else {
-		if cmd.Bool("dry-run") {
+		if s.dryRun {
 			fmt.Fprintf(s.out, "dry run: %s would be %s\n", deadLetters(r.Done), done)
 		} else {
 			fmt.Fprintf(s.out, "%s %s\n", deadLetters(r.Done), done)

@@ -18,21 +18,21 @@ import (
 
 // deadEdit is `settle dead edit`.
 func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.queueArguments(ctx, cmd, "DLQ", "ID", "FILE")
+	args, err := s.deadArgumentsOf(ctx, cmd, "DLQ", "ID", "FILE")
 	switch {
 	case err != nil:
 		return err
 	case len(args) < 2:
-		return usageErrorf("missing ID; usage: %s (settle dead list -each prints the IDs)", usage(cmd))
+		return usageErrorf("missing ID; usage: %s (settle dead list -each prints the IDs)", s.args.usage)
 	case len(args) > 2 && cmd.IsSet("body"):
 		return usageErrorf("give the new body either with -body or as FILE")
 	}
-	srv, err := s.open(cmd)
+	srv, err := s.open()
 	if err != nil {
 		return err
 	}
 	defer srv.close()
-	queue, err := deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
+	queue, err := s.deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
 	if err != nil {
 		return err
 	}
@@ -59,15 +59,15 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 	case json.Valid(l.Message.Body) && !json.Valid(body):
 		return usageErrorf("the dead letter is JSON, but the new body is not: %v; correct it, or add -force", json.Unmarshal(body, new(any)))
 	}
-	if !cmd.Bool("dry-run") {
-		if err := s.confirm(cmd, fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", formatBody(body), line(l.ID, wide), l.To)); err != nil {
+	if !s.dryRun {
+		if err := s.confirm(fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", formatBody(body), line(l.ID, wide), l.To)); err != nil {
 			return err
 		}
 		if err := deadletter.RedriveEdited(ctx, queue, l.ID, deadletter.Edit{Body: body, To: cmd.String("to")}); err != nil {
 			return err
 		}
 	}
-	return s.report(cmd, queue.Name(), "edited and redriven", deadletter.Result{Done: 1}, 1)
+	return s.report(queue.Name(), "edited and redriven", deadletter.Result{Done: 1}, 1)
 }
 
 // letterToEdit returns a dead letter, with the destination to unless that is empty. It fails if the

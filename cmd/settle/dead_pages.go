@@ -22,16 +22,16 @@ func (c *deadSelection) position(id string) string { return url.QueryEscape(c.or
 // listEachOfSeveral is listEach for -queue.
 func (s *shell) listEachOfSeveral(ctx context.Context, cmd *cli.Command, parts []*deadSelection) (listed int, err error) {
 	var letters []*deadletter.Letter
-	next, err := listDead(ctx, cmd, parts, func(c *deadSelection, page []*deadletter.Letter) error {
+	next, err := s.listDead(ctx, cmd, parts, func(c *deadSelection, page []*deadletter.Letter) error {
 		listed += len(page)
-		if cmd.Bool("json") {
+		if s.json {
 			return s.exportListed(ctx, c.queue, page, letterOf)
 		}
 		letters = append(letters, page...)
 		return nil
 	})
 	if len(letters) > 0 {
-		s.printLetters(cmd, letters)
+		s.printLetters(letters)
 	}
 	if next != "" {
 		s.note("\nfor the next page, add -after %s", shellQuote(next))
@@ -40,9 +40,9 @@ func (s *shell) listEachOfSeveral(ctx context.Context, cmd *cli.Command, parts [
 }
 
 // listDead visits the dead letters of one page, and returns the position of the next page.
-func listDead(ctx context.Context, cmd *cli.Command, parts []*deadSelection, visit func(*deadSelection, []*deadletter.Letter) error) (next string, err error) {
+func (s *shell) listDead(ctx context.Context, cmd *cli.Command, parts []*deadSelection, visit func(*deadSelection, []*deadletter.Letter) error) (next string, err error) {
 	query := deadletter.Query{Newest: cmd.Bool("newest"), Preview: previewBytes}
-	if cmd.Bool("json") {
+	if s.json {
 		query.Preview = display.Limit
 	}
 	if after := cmd.String("after"); after != "" {

@@ -48,10 +48,8 @@ type deadScope struct {
 // closes the result.
 func (s *shell) openDead(ctx context.Context, cmd *cli.Command, why tablejobs.Purpose, names ...string) (_ *deadScope, err error) {
 	var args []string
-	if coversSeveral(cmd) {
-		_, err = queuePatterns(cmd)
-	} else {
-		args, err = s.queueArguments(ctx, cmd, names...)
+	if !s.coversSeveral() {
+		args, err = s.deadArgumentsOf(ctx, cmd, names...)
 	}
 	if err != nil {
 		return nil, err
@@ -65,13 +63,13 @@ func (s *shell) openDead(ctx context.Context, cmd *cli.Command, why tablejobs.Pu
 		return nil, err
 	}
 	scope := &deadScope{deadSelection: *c}
-	if scope.server, err = s.open(cmd); err != nil {
+	if scope.server, err = s.open(); err != nil {
 		return nil, err
 	}
-	if coversSeveral(cmd) {
+	if s.coversSeveral() {
 		err = s.addDeadOfQueues(ctx, cmd, scope, why)
 	} else {
-		err = scope.addArgument(ctx, cmd, args[0])
+		err = s.addArgument(ctx, cmd, scope, args[0])
 	}
 	if err != nil {
 		scope.close()
@@ -81,8 +79,8 @@ func (s *shell) openDead(ctx context.Context, cmd *cli.Command, why tablejobs.Pu
 }
 
 // addArgument makes dlq the only part of the scope.
-func (d *deadScope) addArgument(ctx context.Context, cmd *cli.Command, dlq string) (err error) {
-	if d.queue, err = deadQueue(ctx, d.server, cmd, dlq, d.filter.From); err != nil {
+func (s *shell) addArgument(ctx context.Context, cmd *cli.Command, d *deadScope, dlq string) (err error) {
+	if d.queue, err = s.deadQueue(ctx, d.server, cmd, dlq, d.filter.From); err != nil {
 		return err
 	}
 	d.dlq = dlq
@@ -151,22 +149,22 @@ func matchesPattern(cause, pattern string) bool {
 }
 
 // deadQueue returns the dead-letter queue that a command names. from is the original queue, or empty.
-func deadQueue(ctx context.Context, srv server, cmd *cli.Command, name, from string) (deadletter.Queue, error) {
+func (s *shell) deadQueue(ctx context.Context, srv server, cmd *cli.Command, name, from string) (deadletter.Queue, error) {
 	q, err := srv.dead(ctx, name, from)
 	// Completed jobs would pass for live ones.
 	if t, ok := srv.(*sqlBackend); ok && t.roleErr != nil && cmd.Bool("allow-live") {
 		return nil, errUnknownRole
 	}
-	allowLoss := cmd.Bool("allow-loss") || confirmsNewTopic(ctx, srv, cmd)
+	allowLoss := cmd.Bool("allow-loss") || s.confirmsNewTopic(ctx, srv, cmd)
 	return &checkedQueue{Queue: q, server: srv, name: name, allowLive: cmd.Bool("allow-live"), allowLoss: allowLoss}, err
 }
 
 // confirmsNewTopic reports whether -allow-unknown accepts a Pulsar topic in -to that does not exist. That
 // is the only risk of such a redrive, so it needs no second override.
-func confirmsNewTopic(ctx context.Context, srv server, cmd *cli.Command) bool {
+func (s *shell) confirmsNewTopic(ctx context.Context, srv server, cmd *cli.Command) bool {
 	p, isPulsar := srv.(*pulsarServer)
 	to := cmd.String("to")
-	if !isPulsar || to == "" || !cmd.Bool("allow-unknown") {
+	if !isPulsar || to == "" || !s.allowUnknown {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)

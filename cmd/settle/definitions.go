@@ -25,19 +25,22 @@ func (s *shell) definitionsCommand() *cli.Command {
 
 // definitions is `settle definitions`. It needs no server.
 func (s *shell) definitions(ctx context.Context, cmd *cli.Command) error {
-	queue := cmd.Args().First()
+	queue, serverVersion := cmd.Args().First(), cmd.Int("server-version")
+	delay := rabbit.DelayLevels{Max: cmd.Duration("max-delay")}
+	options := settle.Options{
+		MaxAttempts: cmd.Int("max-attempts"),
+		DeadLetter:  cmp.Or(cmd.String("dead"), queue+".dead"),
+		MaxCrashes:  1, // any limit needs the same queue
+	}
 	switch {
-	case cmd.NArg() != 1 || queue == "":
+	case len(s.args.values) != 1 || queue == "":
 		return usageErrorf("name one queue: settle definitions QUEUE")
-	case cmd.Int("max-attempts") < 0:
+	case options.MaxAttempts < 0:
 		return usageErrorf("-max-attempts is negative; use 0 for no limit")
-	case cmd.Int("server-version") != 3 && cmd.Int("server-version") != 4:
+	case serverVersion != 3 && serverVersion != 4:
 		return usageErrorf("invalid -server-version; use 3 or 4")
 	}
-	if err := misplacedURL(queue); err != nil {
-		return err
-	}
-	vhost, err := definitionsVhost(cmd)
+	vhost, err := definitionsVhost(cmd.String("vhost"), s.url)
 	if err != nil {
 		return err
 	}
@@ -47,16 +50,12 @@ func (s *shell) definitions(ctx context.Context, cmd *cli.Command) error {
 	}
 	defer broker.Close(ctx)
 	source := broker.Jobs(queue)
-	source.Delay = rabbit.DelayLevels{Max: cmd.Duration("max-delay")}
-	topology, err := source.Topology(settle.Options{
-		MaxAttempts: cmd.Int("max-attempts"),
-		DeadLetter:  cmp.Or(cmd.String("dead"), queue+".dead"),
-		MaxCrashes:  1, // any limit needs the same queue
-	})
+	source.Delay = delay
+	topology, err := source.Topology(options)
 	if err != nil {
 		return usageErrorf("%w", err)
 	}
-	file, err := topology.Definitions(vhost, cmd.Int("server-version"))
+	file, err := topology.Definitions(vhost, serverVersion)
 	if err != nil {
 		return usageErrorf("%w", err)
 	}
@@ -64,11 +63,11 @@ func (s *shell) definitions(ctx context.Context, cmd *cli.Command) error {
 	return err
 }
 
-// definitionsVhost returns -vhost, or else the virtual host of a RabbitMQ -url, or else the default one.
-func definitionsVhost(cmd *cli.Command) (string, error) {
-	kind, address, _ := parseURL(cmd.String("url")) // the URL is optional
-	if cmd.String("vhost") != "" || kind != kindRabbit {
-		return cmp.Or(cmd.String("vhost"), "/"), nil
+// definitionsVhost returns vhost, or else the virtual host of a RabbitMQ url, or else the default one.
+func definitionsVhost(vhost, url string) (string, error) {
+	kind, address, _ := parseURL(url) // the URL is optional
+	if vhost != "" || kind != kindRabbit {
+		return cmp.Or(vhost, "/"), nil
 	}
 	uri, err := amqp.ParseURI(address)
 	if err != nil { // it may quote the password

@@ -14,43 +14,40 @@ import (
 
 // depth is `settle depth`.
 func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
-	queues, err := arguments(cmd, "QUEUE", "QUEUE...")
+	queues, err := s.args.take("QUEUE", "QUEUE...")
 	if err != nil {
 		return err
 	}
-	if cmd.String("dead") != "" && len(queues) > 1 {
+	dead := cmd.String("dead")
+	if dead != "" && len(queues) > 1 {
 		return usageErrorf("-dead applies to one queue; pass only %q", queues[0])
 	}
 	locations := make([]location, len(queues))
 	for i, name := range queues {
-		locations[i] = locate(ctx, cmd, name)
+		locations[i] = s.locate(ctx, name)
 		if locations[i].queues == nil {
 			return usageErrorf("%q has a topic pattern; name its topics, or use settle status", name)
 		}
 	}
 	var rows []table.Row
 	for i, l := range locations {
-		found, err := s.depthRows(ctx, cmd, queues[i], l)
+		found, err := s.depthRows(ctx, queues[i], dead, l)
 		if err != nil {
 			return err
 		}
 		rows = append(rows, found...)
 	}
-	if !cmd.Bool("json") {
+	if !s.json {
 		s.print(table.Row{"queue", "ready", "delayed", "running", "unsettled", "dead", "age of next"}, rows)
 	}
 	return nil
 }
 
 // depthRows returns a row for each queue or topic of one argument, and prints it if -json is set.
-func (s *shell) depthRows(ctx context.Context, cmd *cli.Command, name string, l location) (rows []table.Row, err error) {
-	if l.changes(cmd) {
-		defer cmd.Set(l.flag, cmd.String(l.flag)) // for the next argument
-	}
-	if err := l.apply(cmd); err != nil {
-		return nil, err
-	}
-	srv, err := s.open(cmd)
+func (s *shell) depthRows(ctx context.Context, name, dead string, l location) (rows []table.Row, err error) {
+	defer func(given target) { s.target = given }(s.target) // for the next argument
+	s.target = s.at(l)
+	srv, err := s.open()
 	if err != nil {
 		return nil, err
 	}
@@ -59,17 +56,17 @@ func (s *shell) depthRows(ctx context.Context, cmd *cli.Command, name string, l 
 		if len(l.queues) > 1 {
 			name = queue + "/" + l.value
 		}
-		d, err := s.depthWithJobTopics(ctx, srv, queue, cmd.String("dead"))
+		d, err := s.depthWithJobTopics(ctx, srv, queue, dead)
 		if err != nil {
 			return nil, err
 		}
 		if isEmpty(d) {
-			if err := s.checkName(ctx, cmd, srv, queue, warnUnknown); err != nil {
+			if err := s.checkName(ctx, srv, queue, warnUnknown); err != nil {
 				return nil, err
 			}
 		}
-		if dead := cmd.String("dead"); dead != "" && isEmpty(settle.Depth{Dead: d.Dead}) {
-			if err := s.checkDeadName(ctx, cmd, srv, dead); err != nil {
+		if dead != "" && isEmpty(settle.Depth{Dead: d.Dead}) {
+			if err := s.checkDeadName(ctx, srv, dead); err != nil {
 				return nil, err
 			}
 		}
@@ -82,7 +79,7 @@ func (s *shell) depthRows(ctx context.Context, cmd *cli.Command, name string, l 
 			}
 			f = s.tableFormat(ctx, q, d)
 		}
-		if cmd.Bool("json") {
+		if s.json {
 			value := map[string]any{"queue": name, "ready": d.Ready, "delayed": d.Delayed, "in_work": d.InWork, "unsettled": d.Unsettled, "dead": d.Dead, "age_seconds": seconds}
 			f.addEstimate(value)
 			if err := s.printJSON(value); err != nil {

@@ -9,8 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -90,8 +88,8 @@ func splitName(name string) (schema, table string) {
 
 // openDatabase is like open, for a command that needs a database. limit is the hint that the error
 // gives for a broker.
-func (s *shell) openDatabase(cmd *cli.Command, limit string) (*sqlBackend, error) {
-	srv, err := s.open(cmd)
+func (s *shell) openDatabase(limit string) (*sqlBackend, error) {
+	srv, err := s.open()
 	if err != nil {
 		return nil, err
 	}

@@ -44,7 +44,7 @@ type inputMessage struct {
 	line, position int
 }
 
-func newInput(cmd *cli.Command) (*input, error) {
+func inputOf(cmd *cli.Command) (*input, error) {
 	format, err := records.ParseFormat(cmd.String("format"))
 	if err != nil {
 		return nil, usageErrorf("%w", err)

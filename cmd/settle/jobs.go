@@ -120,7 +120,7 @@ type jobQueue struct {
 }
 
 func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ *jobQueue, err error) {
-	t, err := s.openDatabase(cmd, brokerLimit)
+	t, err := s.openDatabase(brokerLimit)
 	if err != nil {
 		return nil, err
 	}
@@ -137,7 +137,7 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	if err != nil {
 		return nil, err
 	}
-	found, err := tableGroups(ctx, cmd, b)
+	found, err := s.tableGroups(ctx, b)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +147,7 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	case own.Kind == tablejobs.KindDead:
 		s.warnOfDeadGroup(name)
 	case owner != "":
-		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, owner, repeatedFlags(cmd), shellQuote(owner))
+		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, owner, s.repeatedFlags(), shellQuote(owner))
 	default:
 		q.deadLetter = cmp.Or(q.deadLetter, own.DeadLetter)
 	}
@@ -155,7 +155,7 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 		q.deadLetter = cmp.Or(q.deadLetter, name+deadSuffix)
 	}
 	if !isListed {
-		err = s.checkName(ctx, cmd, t, name, warnUnknown)
+		err = s.checkName(ctx, t, name, warnUnknown)
 	}
 	return q, err
 }
@@ -194,8 +194,8 @@ func parseStates(text string) (states []sqlq.JobState, final sqlq.FinalState, er
 // openJobQueues returns the queue that the argument names, those that -queue selects, or else every queue
 // of the table.
 func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, done func(), err error) {
-	if !coversSeveral(cmd) && (cmd.NArg() > 0 || cmd.IsSet("dead")) {
-		args, err := s.queueArguments(ctx, cmd, "QUEUE")
+	if !s.coversSeveral() && (len(s.args.values) > 0 || cmd.IsSet("dead")) {
+		args, err := s.queueArguments(ctx, "QUEUE")
 		if err != nil {
 			return nil, nil, err
 		}
@@ -205,7 +205,7 @@ func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*
 		}
 		return []*jobQueue{q}, q.close, nil
 	}
-	in, b, err := s.openTable(ctx, cmd)
+	in, b, err := s.openTable(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -213,13 +213,13 @@ func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*
 }
 
 // openTable returns the command's table with the patterns of -queue. The caller closes the result.
-func (s *shell) openTable(ctx context.Context, cmd *cli.Command) (in *tableSelection, b sqlq.Browser, err error) {
-	t, err := s.openDatabase(cmd, brokerLimit)
+func (s *shell) openTable(ctx context.Context) (in *tableSelection, b sqlq.Browser, err error) {
+	t, err := s.openDatabase(brokerLimit)
 	if err != nil {
 		return nil, nil, err
 	}
 	if b, err = t.browser(ctx); err == nil {
-		in, err = s.selectInTable(ctx, cmd, t, b, false)
+		in, err = s.selectInTable(ctx, t, b, false)
 	}
 	if err != nil {
 		t.close()
@@ -236,8 +236,8 @@ func (t *sqlBackend) open(b sqlq.Browser, groups ...triage.Group) (queues []*job
 }
 
 // loadAttemptLimits reads the attempt limits that workers report. They stay unknown after an error.
-func loadAttemptLimits(ctx context.Context, cmd *cli.Command, queues ...*jobQueue) {
-	lookUp(ctx, cmd, func(ctx context.Context, ctl *control.Control) {
+func (s *shell) loadAttemptLimits(ctx context.Context, queues ...*jobQueue) {
+	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) {
 		known, err := ctl.Queues(ctx)
 		if err != nil {
 			return
@@ -269,7 +269,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer done()
-	loadAttemptLimits(ctx, cmd, queues...)
+	s.loadAttemptLimits(ctx, queues...)
 	var rows []table.Row
 	printed := 0
 	flush := func() {
@@ -278,12 +278,12 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		}
 		printed = len(rows)
 	}
-	next, err := listJobs(ctx, cmd, queues, nil, func(q *jobQueue, job *sqlq.Job) error {
+	next, err := s.listJobs(ctx, cmd, queues, nil, func(q *jobQueue, job *sqlq.Job) error {
 		queue := ""
-		if cmd.NArg() == 0 {
+		if len(s.args.values) == 0 {
 			queue = q.name
 		}
-		if cmd.Bool("json") {
+		if s.json {
 			return s.printListed(ctx, q, job, queue)
 		}
 		m := &job.Message
@@ -303,9 +303,9 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	case next != "":
 		s.note("\nfor the next page, add -after %s", shellQuote(next))
-	case len(rows) > 0, cmd.Bool("json"):
-	case cmd.NArg() == 0:
-		s.note("table %q: no matching jobs", queueTable(cmd))
+	case len(rows) > 0, s.json:
+	case len(s.args.values) == 0:
+		s.note("table %q: no matching jobs", s.queueTable())
 	default:
 		s.note("queue %q: no matching jobs", queues[0].name)
 	}
@@ -322,14 +322,14 @@ type jobSection struct {
 }
 
 // sectionsOf returns the sections to list. No state selects all.
-func sectionsOf(cmd *cli.Command, queues []*jobQueue, only []sqlq.JobState) (sections []jobSection) {
+func (s *shell) sectionsOf(queues []*jobQueue, only []sqlq.JobState) (sections []jobSection) {
 	for _, q := range queues {
 		for _, state := range sqlq.JobStates() {
 			prefix := string(state) + "."
-			if cmd.NArg() == 0 {
+			if len(s.args.values) == 0 {
 				prefix = url.QueryEscape(q.name) + "/" + prefix
 			}
-			hasNone := cmd.NArg() == 0 && state == sqlq.JobDead && q.deadLetter == ""
+			hasNone := len(s.args.values) == 0 && state == sqlq.JobDead && q.deadLetter == ""
 			if (len(only) == 0 || slices.Contains(only, state)) && !hasNone {
 				sections = append(sections, jobSection{q, state, prefix})
 			}
@@ -340,7 +340,7 @@ func sectionsOf(cmd *cli.Command, queues []*jobQueue, only []sqlq.JobState) (sec
 
 // listJobs visits the selected jobs, one section after another, and returns the position of the next page.
 // states applies without -state.
-func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, states []sqlq.JobState, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
+func (s *shell) listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, states []sqlq.JobState, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
 	if len(queues) == 0 {
 		return "", nil
 	}
@@ -351,9 +351,9 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, states 
 	if len(asked) > 0 {
 		states = asked
 	}
-	sections := sectionsOf(cmd, queues, states)
+	sections := s.sectionsOf(queues, states)
 	query := sqlq.JobQuery{JobFilter: filter, Preview: previewBytes}
-	if cmd.Bool("json") {
+	if s.json {
 		query.Preview = tailPreview
 	}
 	row, err := findRowMatch(ctx, sections, query)

@@ -40,7 +40,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 		}
 	}
 	retrying := make(map[string]bool) // such a job is read again if it becomes due meanwhile
-	_, err = listJobs(ctx, cmd, queues, states, func(q *jobQueue, job *sqlq.Job) error {
+	_, err = s.listJobs(ctx, cmd, queues, states, func(q *jobQueue, job *sqlq.Job) error {
 		if !retrying[job.ID] || job.Status == sqlq.JobDead { // a table of dead letters has its own ids
 			byQueue[q].Add(&deadletter.Letter{ID: job.ID, Message: job.Message, Cause: job.Cause, To: q.name})
 		}
@@ -63,7 +63,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *causeGroup) int { return cmp.Compare(b.Letters, a.Letters) })
-	if cmd.Bool("json") {
+	if s.json {
 		for _, g := range all {
 			err = cmp.Or(err, s.printJSON(map[string]any{"queue": g.From, "cause": g.Cause, "cause_id": g.ID, "jobs": g.Letters, "types": g.Types, "job": g.Example}))
 		}
@@ -78,7 +78,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 		rows[i] = table.Row{g.Letters, cmp.Or(causePattern(g.Cause), "(none recorded)"), line(strings.Join(g.Types, ","), narrow), line(g.From, wide), line(g.Example, narrow), g.ID}
 	}
 	s.print(table.Row{"count", "cause", "type", "queue", "example", "cause id"}, rows)
-	again := "settle" + repeatedFlags(cmd) + " jobs"
+	again := "settle" + s.repeatedFlags() + " jobs"
 	selection := flagIfSet("state", state) + " -cause-id " + all[0].ID
 	for _, flag := range append([]string{"dead"}, searchNames...) {
 		selection += flagIfSet(flag, cmd.String(flag))

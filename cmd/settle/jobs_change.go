@@ -42,7 +42,7 @@ func (s *shell) jobsCancel(ctx context.Context, cmd *cli.Command) error {
 
 func (s *shell) jobsPriority(ctx context.Context, cmd *cli.Command) error {
 	if !cmd.IsSet("to") {
-		return usageErrorf("missing -to N, the new priority; usage: %s", usage(cmd))
+		return usageErrorf("missing -to N, the new priority; usage: %s", s.args.usage)
 	}
 	n := cmd.Int("to")
 	c := sqlq.JobChange{Action: sqlq.JobSetPriority, Priority: n}
@@ -68,7 +68,7 @@ type changeSelection struct {
 
 // selectInQueue selects jobs of the queue in the arguments.
 func (s *shell) selectInQueue(ctx context.Context, cmd *cli.Command, to jobChange) (c changeSelection, err error) {
-	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID...")
+	args, err := s.queueArguments(ctx, "QUEUE", "ID...")
 	if err != nil {
 		return c, err
 	}
@@ -112,7 +112,7 @@ func (q *jobQueue) checkChange(ctx context.Context, c sqlq.JobChange) error {
 
 func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) error {
 	selectJobs := s.selectInQueue
-	if coversSeveral(cmd) {
+	if s.coversSeveral() {
 		selectJobs = s.selectInQueues
 	}
 	c, err := selectJobs(ctx, cmd, to)
@@ -127,35 +127,35 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 	selected := c.jobs
 	r := c.skipped
 	var byQueue shares
-	if coversSeveral(cmd) {
+	if s.coversSeveral() {
 		for _, part := range selected {
 			byQueue.add(part.queue.name, len(part.ids))
 		}
 		s.noteShares(byQueue, jobs)
 	}
 	total := countSelected(selected)
-	if cmd.Bool("dry-run") {
+	if s.dryRun {
 		r.Done = total
 	} else if total > 0 {
 		subject := fmt.Sprintf("queue %q", selected[0].queue.name)
-		if coversSeveral(cmd) {
+		if s.coversSeveral() {
 			subject = byQueue.subject()
 		}
-		if s.interactive && !cmd.Bool("yes") {
+		if s.interactive && !s.yes {
 			causes, err := causesOf(ctx, cmd, selected)
 			if err != nil {
 				return err
 			}
 			s.noteFilters(filtersOf(cmd), causes)
 		}
-		if err := s.confirm(cmd, fmt.Sprintf("%s: %s?", subject, fmt.Sprintf(to.question, jobs(total)))); err != nil {
+		if err := s.confirm(fmt.Sprintf("%s: %s?", subject, fmt.Sprintf(to.question, jobs(total)))); err != nil {
 			return err
 		}
 		err = s.applyChange(ctx, to.JobChange, c, total, &r)
 	}
 	// A job that a filter selected, and that has moved on since, no longer needs to be made due.
 	skipFails := c.hasIDs || to.Action != sqlq.JobRunNow
-	return cmp.Or(err, s.reportJobs(cmd, to.done, r, c.hasIDs, skipFails))
+	return cmp.Or(err, s.reportJobs(to.done, r, c.hasIDs, skipFails))
 }
 
 func countSelected(selected []selectedJobs) (n int) {
@@ -297,9 +297,9 @@ func (s *shell) applyChange(ctx context.Context, c sqlq.JobChange, selected chan
 
 // reportJobs prints the result of a change. named reports that the jobs were given by ID, and skipFails
 // that a skipped job makes the change incomplete.
-func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, named, skipFails bool) error {
-	dryRun := cmd.Bool("dry-run")
-	if cmd.Bool("json") {
+func (s *shell) reportJobs(done string, r sqlq.JobResult, named, skipFails bool) error {
+	dryRun := s.dryRun
+	if s.json {
 		refusals := make([]map[string]any, len(r.Errors))
 		for i, e := range r.Errors {
 			refusals[i] = map[string]any{"job": e.ID, "skipped": e.Skipped, "why": truncate(e.Err.Error())}

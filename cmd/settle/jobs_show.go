@@ -50,13 +50,13 @@ func (s *shell) printJob(q *jobQueue, job *sqlq.Job, queue string) error {
 
 // jobsShow is `settle jobs show`.
 func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID")
+	args, err := s.queueArguments(ctx, "QUEUE", "ID")
 	switch {
 	case err != nil:
 		return err
 	case len(args) < 2:
-		return usageErrorf("missing ID; usage: %s (settle jobs list prints the IDs)", usage(cmd))
-	case cmd.Bool("raw") && cmd.Bool("json"):
+		return usageErrorf("missing ID; usage: %s (settle jobs list prints the IDs)", s.args.usage)
+	case cmd.Bool("raw") && s.json:
 		return usageErrorf("-raw and -json cannot be combined")
 	}
 	q, err := s.openJobs(ctx, cmd, args[0])
@@ -64,14 +64,14 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer q.close()
-	loadAttemptLimits(ctx, cmd, q)
+	s.loadAttemptLimits(ctx, q)
 	job, err := q.Job(ctx, args[1], q.deadLetter)
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):
 		return fmt.Errorf("%w; it may be in another queue, or have completed and been deleted; to find a message ID, use settle jobs list -id", err)
 	case err != nil:
 		return err
-	case cmd.Bool("json"):
+	case s.json:
 		return s.printJob(q, &job, "")
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(job.Message.Body)

@@ -80,21 +80,21 @@ func (l *largeTable) listOf(state sqlq.JobState) string {
 }
 
 // onBackend runs the part of a command that reads the table, on the connection whose reads are counted.
-func onBackend(name string, action func(*shell, context.Context, *cli.Command, *sqlBackend) error) func(*largeTable) {
+func onBackend(name string, action func(*shell, context.Context, *sqlBackend) error) func(*largeTable) {
 	return func(l *largeTable) {
 		s := &shell{out: io.Discard, errs: io.Discard}
 		root := s.commands()
-		root.Command(name).Action = func(ctx context.Context, cmd *cli.Command) error {
-			backend := &sqlBackend{db: l.db, table: sqlq.Standard("jobs", "queue"), scope: scopeOf(cmd), warn: s.note}
-			return action(s, ctx, cmd, backend)
+		root.Command(name).Action = func(ctx context.Context, _ *cli.Command) error {
+			backend := &sqlBackend{db: l.db, table: sqlq.Standard("jobs", "queue"), scope: s.scope, warn: s.note}
+			return action(s, ctx, backend)
 		}
 		require.NoError(l.t, root.Run(l.t.Context(), []string{"settle", "-url", l.url, name}))
 	}
 }
 
-func readStatus(s *shell, ctx context.Context, cmd *cli.Command, t *sqlBackend) error {
-	r := newStatusReport(cmd)
-	r.fail(s.readDatabase(ctx, cmd, t, r))
+func readStatus(s *shell, ctx context.Context, t *sqlBackend) error {
+	r := newStatusReport(statusOptions{})
+	r.fail(s.readDatabase(ctx, t, r))
 	r.fail(r.assess(ctx))
 	s.estimateBacklogs(ctx, r)
 	r.locateJobs(ctx)

@@ -71,7 +71,7 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 	case l.Burst > 0 && l.Rate == 0:
 		return usageErrorf("-burst needs -rate")
 	}
-	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+	return s.withQueue(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		s.warnOfNoLimit(cmd, l, replacedLimit(q.Limits, l))
 		done := "limit set: " + l.String()
 		if i := slices.IndexFunc(q.Limits, sameLimit(l)); i >= 0 {
@@ -80,7 +80,7 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 		} else {
 			q.Limits = append(q.Limits, l)
 		}
-		return s.applyControl(cmd, q, done, func() error { return ctl.SetLimit(ctx, control.Exactly(q.Name), l) })
+		return s.applyControl(q, done, func() error { return ctl.SetLimit(ctx, control.Exactly(q.Name), l) })
 	})
 }
 
@@ -130,36 +130,36 @@ func (s *shell) limitsRemove(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+	return s.withQueue(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		i := slices.IndexFunc(q.Limits, sameLimit(l))
 		if i < 0 {
 			return fmt.Errorf("queue %q: %w; give the -by and -key that settle limits prints", q.Name, control.ErrNoLimit)
 		}
 		done := "limit removed: " + q.Limits[i].String()
 		q.Limits = slices.Delete(q.Limits, i, i+1)
-		return s.applyControl(cmd, q, done, func() error { return ctl.RemoveLimit(ctx, control.Exactly(q.Name), l.By, l.Key) })
+		return s.applyControl(q, done, func() error { return ctl.RemoveLimit(ctx, control.Exactly(q.Name), l.By, l.Key) })
 	})
 }
 
 // limitsList is `settle limits` and `settle limits list`.
 func (s *shell) limitsList(ctx context.Context, cmd *cli.Command) error {
-	if cmd.NArg() > 0 && len(cmd.Commands) > 0 {
+	if len(s.args.values) > 0 && len(cmd.Commands) > 0 {
 		return s.group(ctx, cmd)
 	}
-	if cmd.NArg() > 0 {
-		return s.withQueue(ctx, cmd, func(_ context.Context, _ *control.Control, q control.Queue) error {
-			return s.printLimits(cmd, []control.Queue{q})
+	if len(s.args.values) > 0 {
+		return s.withQueue(ctx, func(_ context.Context, _ *control.Control, q control.Queue) error {
+			return s.printLimits([]control.Queue{q})
 		})
 	}
-	return withControl(ctx, cmd, func(_ context.Context, _ *control.Control, all []control.Queue) error {
-		return s.printLimits(cmd, all)
+	return s.withControl(ctx, func(_ context.Context, _ *control.Control, all []control.Queue) error {
+		return s.printLimits(all)
 	})
 }
 
-func (s *shell) printLimits(cmd *cli.Command, queues []control.Queue) error {
+func (s *shell) printLimits(queues []control.Queue) error {
 	var rows []table.Row
 	for _, q := range queues {
-		if cmd.Bool("json") {
+		if s.json {
 			if err := s.printJSON(controlJSON(q)); err != nil {
 				return err
 			}
@@ -170,7 +170,7 @@ func (s *shell) printLimits(cmd *cli.Command, queues []control.Queue) error {
 	switch {
 	case len(rows) > 0:
 		s.print(table.Row{"queue", "paused", "by", "key", "concurrency", "rate", "burst", "running", "waiting", "note"}, rows)
-	case !cmd.Bool("json"):
+	case !s.json:
 		s.note("no queues; a queue is listed once a service with app.New or Runtime.Control has consumed it")
 	}
 	return nil

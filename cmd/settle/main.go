@@ -47,13 +47,18 @@ const (
 	exitInterrupted = 130
 )
 
-// shell holds the input and output streams of one run. The commands are its methods.
+// shell holds the streams of one run, and the flags that its commands share. The commands are its methods.
 type shell struct {
 	in           io.Reader
 	out, errs    io.Writer
 	interactive  bool // in is a terminal, so the user can answer questions
 	showProgress bool // errs is a terminal
 	isWatched    bool // out is a terminal, so no program reads it
+
+	target
+	confirmation
+	args arguments
+	json bool // print JSON instead of text
 
 	skippedGroups []string // that a pattern has matched, but not covered
 }

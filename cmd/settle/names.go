@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle/internal/spelling"
 )
 
@@ -35,9 +33,9 @@ const (
 const maxSuggestions = 3
 
 // checkName reports a queue name that the server does not know, unless -allow-unknown is set.
-func (s *shell) checkName(ctx context.Context, cmd *cli.Command, srv server, name string, strict strictness) error {
+func (s *shell) checkName(ctx context.Context, srv server, name string, strict strictness) error {
 	l, ok := srv.(lister)
-	if !ok || cmd.Bool("allow-unknown") {
+	if !ok || s.allowUnknown {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)

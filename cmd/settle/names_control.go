@@ -9,8 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/triage"
@@ -32,9 +30,9 @@ type location struct {
 }
 
 // locate translates a name. After any failure it keeps the name, and the command reports the cause.
-func locate(ctx context.Context, cmd *cli.Command, name string) location {
+func (s *shell) locate(ctx context.Context, name string) location {
 	literal := location{queues: []string{name}}
-	srv, err := (&shell{errs: io.Discard}).open(cmd)
+	srv, err := s.connect(io.Discard)
 	if err != nil {
 		return literal
 	}
@@ -44,16 +42,16 @@ func locate(ctx context.Context, cmd *cli.Command, name string) location {
 	var found *location
 	switch srv := srv.(type) {
 	case brokerServer:
-		found = locateOnBroker(ctx, cmd, srv, name)
+		found = s.locateOnBroker(ctx, srv, name)
 	case *sqlBackend:
-		found = locateInDatabase(ctx, cmd, srv, name)
+		found = s.locateInDatabase(ctx, srv, name)
 	}
 	return *cmp.Or(found, &literal)
 }
 
 // lookUp calls read with the control table, unless there is none.
-func lookUp(ctx context.Context, cmd *cli.Command, read func(context.Context, *control.Control)) {
-	ctl, end, err := openControl(cmd)
+func (s *shell) lookUp(ctx context.Context, read func(context.Context, *control.Control)) {
+	ctl, end, err := s.openControl()
 	if err != nil {
 		return
 	}
@@ -64,9 +62,9 @@ func lookUp(ctx context.Context, cmd *cli.Command, read func(context.Context, *c
 }
 
 // recordedSource returns what the control table knows about a name, or else the parsed place.
-func recordedSource(ctx context.Context, cmd *cli.Command, name string, parsed settle.Place) control.Source {
+func (s *shell) recordedSource(ctx context.Context, name string, parsed settle.Place) control.Source {
 	found := control.Source{Place: parsed}
-	lookUp(ctx, cmd, func(ctx context.Context, ctl *control.Control) {
+	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) {
 		sources, _ := ctl.Sources(ctx)
 		for _, s := range sources {
 			if s.Place.ControlName() == name && s.Place.Broker == parsed.Broker {
@@ -77,9 +75,9 @@ func recordedSource(ctx context.Context, cmd *cli.Command, name string, parsed s
 	return found
 }
 
-func locateOnBroker(ctx context.Context, cmd *cli.Command, b brokerServer, name string) *location {
+func (s *shell) locateOnBroker(ctx context.Context, b brokerServer, name string) *location {
 	parsed, _ := b.placeOf(name)
-	source := recordedSource(ctx, cmd, name, parsed)
+	source := s.recordedSource(ctx, name, parsed)
 	p := source.Place
 	l := &location{queues: topicsOf(p), flag: "subscription", value: p.Subscription}
 	switch {
@@ -87,7 +85,7 @@ func locateOnBroker(ctx context.Context, cmd *cli.Command, b brokerServer, name 
 		l.queues = []string{name}
 		l.value = cmp.Or(parsed.Subscription, p.Subscription)
 		return l
-	case p.Broker == kindPulsar && cmd.Bool("allow-unknown") && parsed.Queue == name:
+	case p.Broker == kindPulsar && s.allowUnknown && parsed.Queue == name:
 		return nil // it may be a new topic
 	case parsed.Queue == name && mayExist(ctx, b, settle.Place{Queue: name, Subscription: p.Subscription}):
 		return nil
@@ -118,16 +116,16 @@ func isMissing(ctx context.Context, b brokerServer, p settle.Place) bool {
 	return details.Missing
 }
 
-func locateInDatabase(ctx context.Context, cmd *cli.Command, t *sqlBackend, name string) *location {
-	if cmd.Bool("allow-unknown") || strings.HasPrefix(name, outboxPrefix) || strings.HasPrefix(name, tablePrefix) {
+func (s *shell) locateInDatabase(ctx context.Context, t *sqlBackend, name string) *location {
+	if s.allowUnknown || strings.HasPrefix(name, outboxPrefix) || strings.HasPrefix(name, tablePrefix) {
 		return nil
 	}
 	// A plain name means a table without groups only if the default table is unusable.
-	if !strings.ContainsAny(name, "/:") && (cmd.IsSet("table") || !isRejection(t.loadColumns(ctx))) {
+	if !strings.ContainsAny(name, "/:") && (s.namesTable || !isRejection(t.loadColumns(ctx))) {
 		return nil
 	}
 	var known []control.Queue
-	lookUp(ctx, cmd, func(ctx context.Context, ctl *control.Control) { known, _ = ctl.Queues(ctx) })
+	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) { known, _ = ctl.Queues(ctx) })
 	if _, isLiteral := t.findQueue(ctx, name, known); isLiteral {
 		return nil
 	}
@@ -136,7 +134,7 @@ func locateInDatabase(ctx context.Context, cmd *cli.Command, t *sqlBackend, name
 		parsed.Schema, _ = url.PathUnescape(schema)
 		parsed.Queue = rest
 	}
-	source := recordedSource(ctx, cmd, name, parsed)
+	source := s.recordedSource(ctx, name, parsed)
 	tableName, group, _ := strings.Cut(source.Place.Queue, "/")
 	queue := cmp.Or(group, tableName)
 	if schema := cmp.Or(source.Place.Schema, t.table.Schema); schema != "" {
@@ -177,16 +175,25 @@ func (t *sqlBackend) findQueue(ctx context.Context, name string, known []control
 	return "", slices.ContainsFunc(known, func(q control.Queue) bool { return q.Known && q.Name == stored })
 }
 
-// apply sets the flag that selects the table or the subscription.
-func (l location) apply(cmd *cli.Command) error {
-	if !l.changes(cmd) {
-		return nil
+// at returns the target with the table or the subscription of a location.
+func (g target) at(l location) target {
+	switch {
+	case !g.moves(l):
+	case l.flag == "table":
+		g.table = l.value
+		g.namesTable = true
+	default:
+		g.subscription = l.value
 	}
-	return cmd.Set(l.flag, l.value)
+	return g
 }
 
-func (l location) changes(cmd *cli.Command) bool {
-	return l.value != "" && l.value != cmd.String(l.flag)
+// moves reports whether a location is in another table or subscription than the target.
+func (g target) moves(l location) bool {
+	if l.flag == "table" {
+		return l.value != g.table
+	}
+	return l.value != "" && l.value != g.subscription
 }
 
 // isDeadLetter reports whether the location's only queue has the name of a dead-letter queue.
@@ -206,10 +213,10 @@ func (l location) single(name string) (string, error) {
 	return l.queues[0], nil
 }
 
-// queueArguments is like [arguments], and translates the names of queues. If the first of names is DLQ,
-// a control name stands for the queue's dead-letter queue.
-func (s *shell) queueArguments(ctx context.Context, cmd *cli.Command, names ...string) ([]string, error) {
-	args, err := arguments(cmd, names...)
+// queueArguments is like [arguments.take], and translates the names of queues. It moves the target to
+// their table or subscription.
+func (s *shell) queueArguments(ctx context.Context, names ...string) ([]string, error) {
+	args, err := s.args.take(names...)
 	if err != nil {
 		return nil, err
 	}
@@ -220,34 +227,62 @@ func (s *shell) queueArguments(ctx context.Context, cmd *cli.Command, names ...s
 	}
 	var queues []string
 	for _, name := range args[:n] {
-		l := locate(ctx, cmd, name)
-		if l.flag == "subscription" && cmd.String(l.flag) != "" && l.changes(cmd) {
-			return nil, usageErrorf("%q does not belong to the subscription %q; name only one subscription", name, cmd.String(l.flag))
-		}
-		if names[0] == "DLQ" {
-			err = s.useDeadLetters(ctx, cmd, &l, name)
-		}
-		if err == nil && !many {
+		l := s.locate(ctx, name)
+		if !many {
 			_, err = l.single(name)
 		}
-		if err := cmp.Or(err, l.apply(cmd)); err != nil {
+		if err := cmp.Or(s.moveTo(l, name), err); err != nil {
 			return nil, err
 		}
 		queues = append(queues, l.queues...)
 	}
-	if names[0] == "DLQ" && !strings.HasPrefix(args[0], outboxPrefix) {
-		err = cmp.Or(translateFlag(ctx, cmd, "from"), translateFlag(ctx, cmd, "to"))
+	return append(queues, args[n:]...), nil
+}
+
+// moveTo moves the target to the location of name.
+func (s *shell) moveTo(l location, name string) error {
+	if l.flag == "subscription" && s.subscription != "" && s.moves(l) {
+		return usageErrorf("%q does not belong to the subscription %q; name only one subscription", name, s.subscription)
 	}
-	return append(queues, args[n:]...), err
+	s.target = s.at(l)
+	return nil
+}
+
+// deadNames are the queues of -from and -to, and the overrides for opening a dead-letter queue.
+type deadNames struct {
+	from, to             string
+	allowLive, allowLoss bool
+}
+
+// deadArguments is like queueArguments if the first argument is a dead-letter queue. A control name
+// stands for the queue's dead-letter queue. It also translates the names in n.
+func (s *shell) deadArguments(ctx context.Context, n *deadNames, names ...string) ([]string, error) {
+	args, err := s.args.take(names...)
+	if err != nil {
+		return nil, err
+	}
+	name := args[0]
+	l := s.locate(ctx, name)
+	if err := s.moveTo(l, name); err != nil {
+		return nil, err
+	}
+	if err := s.useDeadLetters(ctx, &l, name, n.allowLive); err != nil {
+		return nil, err
+	}
+	dlq, err := l.single(name)
+	if err == nil && !strings.HasPrefix(name, outboxPrefix) {
+		err = cmp.Or(s.translate(ctx, "from", &n.from), s.translate(ctx, "to", &n.to))
+	}
+	return append([]string{dlq}, args[1:]...), err
 }
 
 // useDeadLetters replaces the queue of a translated name with its dead-letter queue.
-func (s *shell) useDeadLetters(ctx context.Context, cmd *cli.Command, l *location, name string) error {
+func (s *shell) useDeadLetters(ctx context.Context, l *location, name string, allowLive bool) error {
 	if l.deadLetter == "" || l.isDeadLetter() {
 		return nil
 	}
 	if l.unrecorded != nil {
-		srv, err := (&shell{errs: io.Discard}).open(cmd)
+		srv, err := s.connect(io.Discard)
 		if err != nil {
 			return err
 		}
@@ -257,9 +292,9 @@ func (s *shell) useDeadLetters(ctx context.Context, cmd *cli.Command, l *locatio
 		l.deadLetter = cmp.Or(jobs.dead, l.deadLetter)
 	}
 	switch {
-	case cmd.Bool("allow-live"):
+	case allowLive:
 		return usageErrorf("with -allow-live, %q could mean the queue or its dead letters; write %q or %q", name, strings.Join(l.queues, ","), l.deadLetter)
-	case cmd.Name == "delete" && cmd.Bool("yes") && l.flag != "table":
+	case s.verb == "delete" && s.yes && l.flag != "table":
 		return usageErrorf("other queues may share the dead-letter queue of %q; with -yes, write its own name, %q", name, l.deadLetter)
 	}
 	s.note("using the dead-letter queue %q", l.deadLetter)
@@ -267,23 +302,24 @@ func (s *shell) useDeadLetters(ctx context.Context, cmd *cli.Command, l *locatio
 	return nil
 }
 
-// translateFlag translates the name of a queue in a flag.
-func translateFlag(ctx context.Context, cmd *cli.Command, flag string) error {
-	name := cmd.String(flag)
+// translate translates the name of a queue in the value of a flag.
+func (s *shell) translate(ctx context.Context, flag string, value *string) error {
+	name := *value
 	if name == "" {
 		return nil
 	}
-	l := locate(ctx, cmd, name)
-	if l.flag == "table" && l.changes(cmd) {
-		return usageErrorf("-%s %q is in another table than the dead letters; name a queue of table %q", flag, name, queueTable(cmd))
+	l := s.locate(ctx, name)
+	if l.flag == "table" && s.moves(l) {
+		return usageErrorf("-%s %q is in another table than the dead letters; name a queue of table %q", flag, name, s.queueTable())
 	}
 	queue, err := l.single(name)
 	if err != nil {
 		return err
 	}
-	kind, _, _ := parseURL(cmd.String("url"))
+	kind, _, _ := parseURL(s.url)
 	if kind == kindPulsar && queue != name { // dead letters record the full name of their origin
 		queue = fullTopic(queue)
 	}
-	return cmd.Set(flag, queue)
+	*value = queue
+	return nil
 }

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -24,8 +22,8 @@ type unreadServices struct {
 	ownAll   bool     // every queue table is theirs
 }
 
-func findUnreadServices(cmd *cli.Command, found inventory) unreadServices {
-	_, inUse := splitName(controlTable(cmd))
+func findUnreadServices(controlTable string, found inventory) unreadServices {
+	_, inUse := splitName(controlTable)
 	u := unreadServices{ownAll: len(found.queues) > 0}
 	for _, name := range found.queues {
 		_, table := splitName(name)
@@ -72,10 +70,10 @@ func selectors(controls []string) string {
 }
 
 // missingControl returns the error for a control table that does not exist. It names those that do.
-func missingControl(ctx context.Context, cmd *cli.Command) error {
+func (s *shell) missingControl(ctx context.Context) error {
 	const create = "create it with settle migrate -tables control (or the SQL from settle init -control) and use app.New or Runtime.Control in the service"
-	name := controlTable(cmd)
-	db, end, err := openControlDatabase(cmd)
+	name := s.controlTable()
+	db, end, err := s.openControlDatabase()
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ import (
 func (s *shell) partitionsCommand() *cli.Command {
 	repair := func(name, usage string, action kafka.RepairAction, flags ...cli.Flag) *cli.Command {
 		return s.command(name, usage, "TOPIC PARTITION:OFFSET", func(ctx context.Context, cmd *cli.Command) error {
-			return s.partitionsRepair(ctx, cmd, action)
+			return s.partitionsRepair(ctx, action, cmd.String("dead"))
 		}, append(flags, dryRunFlag(), yesFlag()))
 	}
 	return s.command("partitions", "Kafka: list the partitions of a consumer group, repair a record, or replay from a time", "", s.group, nil,
@@ -38,8 +38,8 @@ func (s *shell) partitionsCommand() *cli.Command {
 }
 
 // openGroup returns the subscription of the group that -subscription names.
-func (s *shell) openGroup(cmd *cli.Command, topics ...string) (sub *kafka.Subscription, done func(), err error) {
-	srv, err := s.open(cmd)
+func (s *shell) openGroup(topics ...string) (sub *kafka.Subscription, done func(), err error) {
+	srv, err := s.open()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -78,14 +78,15 @@ func owningSubscription(ctx context.Context, sub *kafka.Subscription, dead strin
 
 // partitionsList is `settle partitions list`.
 func (s *shell) partitionsList(ctx context.Context, cmd *cli.Command) error {
-	topics, err := s.queueArguments(ctx, cmd, "TOPIC...")
+	limit := cmd.Int("limit")
+	topics, err := s.queueArguments(ctx, "TOPIC...")
 	if err != nil {
 		return err
 	}
-	if cmd.Int("limit") < 0 {
+	if limit < 0 {
 		return usageErrorf("-limit is negative; use 0 to list all waiting records")
 	}
-	sub, done, err := s.openGroup(cmd, topics...)
+	sub, done, err := s.openGroup(topics...)
 	if err != nil {
 		return err
 	}
@@ -97,8 +98,8 @@ func (s *shell) partitionsList(ctx context.Context, cmd *cli.Command) error {
 	if !slices.ContainsFunc(partitions, func(p settle.Partition) bool { return p.Committed >= 0 }) {
 		s.warnNoOffsets(sub)
 	}
-	if !cmd.Bool("json") {
-		s.printPartitions(partitions, cmd.Int("limit"))
+	if !s.json {
+		s.printPartitions(partitions, limit)
 		return nil
 	}
 	for _, p := range partitions {

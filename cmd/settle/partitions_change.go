@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -20,18 +21,18 @@ import (
 var repairResults = map[kafka.RepairAction]string{kafka.RepairRun: "made due", kafka.RepairDeadLetter: "dead-lettered", kafka.RepairSkip: "skipped"}
 
 // partitionsRepair is `settle partitions run`, `dead-letter` and `skip`.
-func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action kafka.RepairAction) error {
-	args, err := s.queueArguments(ctx, cmd, "TOPIC", "PARTITION:OFFSET")
+func (s *shell) partitionsRepair(ctx context.Context, action kafka.RepairAction, dead string) error {
+	args, err := s.queueArguments(ctx, "TOPIC", "PARTITION:OFFSET")
 	if err != nil {
 		return err
 	}
 	r := kafka.Repair{Action: action, Topic: args[0], DryRun: true}
-	position := cmd.Args().Get(1)
+	position := strings.Join(args[1:], "") // it may be missing
 	_, err = fmt.Sscanf(position, "%d:%d", &r.Partition, &r.Offset)
 	if err != nil || r.Offset < 0 || position != fmt.Sprintf("%d:%d", r.Partition, r.Offset) {
 		return usageErrorf("invalid record %q; write PARTITION:OFFSET, as settle partitions list prints it", position)
 	}
-	sub, done, err := s.openGroup(cmd, r.Topic)
+	sub, done, err := s.openGroup(r.Topic)
 	if err != nil {
 		return err
 	}
@@ -39,9 +40,9 @@ func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action k
 	result := repairResults[action]
 	if action == kafka.RepairDeadLetter {
 		var jobs jobTopics
-		sub, jobs = owningSubscription(ctx, sub, cmd.String("dead")) // the dead letter records its RedriveTopic
+		sub, jobs = owningSubscription(ctx, sub, dead) // the dead letter records its RedriveTopic
 		s.warnAmbiguity(jobs)
-		r.DeadLetter = cmp.Or(cmd.String("dead"), jobs.dead, r.Topic+deadSuffix)
+		r.DeadLetter = cmp.Or(dead, jobs.dead, r.Topic+deadSuffix)
 		result += " to " + r.DeadLetter
 	}
 	m, err := sub.Repair(ctx, r)
@@ -49,9 +50,9 @@ func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action k
 		return err
 	}
 	s.note("record %s: key %q, body %s", position, line(m.Key, narrow), preview(m.Body, len(m.Body)))
-	r.DryRun = cmd.Bool("dry-run")
+	r.DryRun = s.dryRun
 	if !r.DryRun && action != kafka.RepairRun {
-		if err := s.confirm(cmd, fmt.Sprintf("%s: this record will be %s, and not handled. Continue?", sub.Name(), result)); err != nil {
+		if err := s.confirm(fmt.Sprintf("%s: this record will be %s, and not handled. Continue?", sub.Name(), result)); err != nil {
 			return err
 		}
 	}
@@ -60,9 +61,9 @@ func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action k
 	} else if _, err := sub.Repair(ctx, r); err != nil {
 		return err
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		return s.printJSON(map[string]any{
-			"topic": r.Topic, "partition": r.Partition, "offset": r.Offset, "action": cmd.Name, "dry_run": r.DryRun,
+			"topic": r.Topic, "partition": r.Partition, "offset": r.Offset, "action": s.verb, "dry_run": r.DryRun,
 			"message": letterOf(&deadletter.Letter{Message: m}),
 		})
 	}
@@ -72,10 +73,6 @@ func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action k
 
 // partitionsReplay is `settle partitions replay`.
 func (s *shell) partitionsReplay(ctx context.Context, cmd *cli.Command) error {
-	topics, err := s.queueArguments(ctx, cmd, "TOPIC...")
-	if err != nil {
-		return err
-	}
 	from, err := parseTimeFlag("since", cmd.String("since"))
 	if err != nil {
 		return err
@@ -83,12 +80,16 @@ func (s *shell) partitionsReplay(ctx context.Context, cmd *cli.Command) error {
 	if from.IsZero() || from.After(time.Now()) {
 		return usageErrorf("replay needs a past time; add -since 2026-12-17T03:00:00Z, or -since 2h for two hours ago")
 	}
-	sub, done, err := s.openGroup(cmd, topics...)
+	r := kafka.Replay{From: from, SkipEarlier: cmd.Bool("skip-earlier"), DryRun: true}
+	topics, err := s.queueArguments(ctx, "TOPIC...")
+	if err != nil {
+		return err
+	}
+	sub, done, err := s.openGroup(topics...)
 	if err != nil {
 		return err
 	}
 	defer done()
-	r := kafka.Replay{From: from, SkipEarlier: cmd.Bool("skip-earlier"), DryRun: true}
 	results, err := sub.Replay(ctx, r)
 	if err != nil {
 		return err
@@ -102,11 +103,11 @@ func (s *shell) partitionsReplay(ctx context.Context, cmd *cli.Command) error {
 		s.warnNoOffsets(sub)
 	}
 	effect := fmt.Sprintf("repeat %s and skip %s", count(repeated, "finished record", "finished records"), count(skipped, "unfinished record", "unfinished records"))
-	if cmd.Bool("dry-run") {
+	if s.dryRun {
 		s.note("the group would %s; nothing was changed", effect)
-		return s.printReplay(cmd, results)
+		return s.printReplay(results)
 	}
-	if err := s.confirm(cmd, fmt.Sprintf("%s: from %s, %s?", sub.Name(), formatTime(from), effect)); err != nil {
+	if err := s.confirm(fmt.Sprintf("%s: from %s, %s?", sub.Name(), formatTime(from), effect)); err != nil {
 		return err
 	}
 	r.DryRun = false
@@ -114,11 +115,11 @@ func (s *shell) partitionsReplay(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	return s.printReplay(cmd, results)
+	return s.printReplay(results)
 }
 
-func (s *shell) printReplay(cmd *cli.Command, results []kafka.ReplayResult) error {
-	if !cmd.Bool("json") {
+func (s *shell) printReplay(results []kafka.ReplayResult) error {
+	if !s.json {
 		rows := make([]table.Row, len(results))
 		for i, p := range results {
 			rows[i] = table.Row{p.Topic, p.Partition, offsetOrDash(p.Before), p.After, p.Repeated, p.Skipped}
@@ -129,7 +130,7 @@ func (s *shell) printReplay(cmd *cli.Command, results []kafka.ReplayResult) erro
 	for _, p := range results {
 		err := s.printJSON(map[string]any{
 			"topic": p.Topic, "partition": p.Partition, "before": p.Before, "after": p.After,
-			"repeated": p.Repeated, "skipped": p.Skipped, "dry_run": cmd.Bool("dry-run"),
+			"repeated": p.Repeated, "skipped": p.Skipped, "dry_run": s.dryRun,
 		})
 		if err != nil {
 			return err

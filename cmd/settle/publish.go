@@ -25,11 +25,11 @@ const (
 
 // publish is `settle publish`.
 func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.queueArguments(ctx, cmd, "QUEUE", "FILE")
+	args, err := s.queueArguments(ctx, "QUEUE", "FILE")
 	if err != nil {
 		return err
 	}
-	in, err := newInput(cmd)
+	in, err := inputOf(cmd)
 	if err != nil {
 		return err
 	}
@@ -43,13 +43,13 @@ func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 		r = f
 	}
 	p := &publishRun{in: in}
-	if !cmd.Bool("dry-run") || cmd.String("url") != "" { // a dry run can check a file without a server
-		srv, err := s.open(cmd)
+	if !s.dryRun || s.url != "" { // a dry run can check a file without a server
+		srv, err := s.open()
 		if err != nil {
 			return err
 		}
 		defer srv.close()
-		if _, isTable := srv.(*sqlBackend); !isTable && cmd.String("unique")+in.jobKey != "" {
+		if _, isTable := srv.(*sqlBackend); !isTable && in.template.Unique.Key+in.jobKey != "" {
 			return usageErrorf("-unique or -job-key needs a SQL queue table; brokers have no unique keys")
 		}
 		if p.to, err = srv.publisher(ctx, args[0]); err != nil {
@@ -57,19 +57,19 @@ func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 		}
 		strict := acceptUnknown
 		if to, isPulsar := p.to.(*pulsar.Publisher); isPulsar { // a new topic has no subscription that retains the messages
-			to.CreateTopics = cmd.Bool("allow-unknown")
+			to.CreateTopics = s.allowUnknown
 			strict = rejectUnknown
 		}
-		if err := s.checkName(ctx, cmd, srv, args[0], strict); err != nil {
+		if err := s.checkName(ctx, srv, args[0], strict); err != nil {
 			return err
 		}
 	}
-	if cmd.Bool("dry-run") {
-		return s.publishDryRun(cmd, in, r)
+	if s.dryRun {
+		return s.publishDryRun(in, r)
 	}
 	r, whole, err := in.validate(ctx, r)
 	if err != nil {
-		return s.invalidInput(cmd, err)
+		return s.invalidInput(err)
 	}
 	if !whole {
 		s.note("the pipe is still open: publishing now, and validating the rest as it arrives")
@@ -78,23 +78,23 @@ func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 	p.step = step
 	err = p.read(ctx, r)
 	end()
-	return s.reportPublished(cmd, p, err)
+	return s.reportPublished(p, err)
 }
 
 // invalidInput reports an input that failed before anything was published.
-func (s *shell) invalidInput(cmd *cli.Command, err error) error {
+func (s *shell) invalidInput(err error) error {
 	invalid, ok := errors.AsType[*records.Error](err)
 	if !ok {
 		return fmt.Errorf("nothing was published: %w", err)
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		_ = s.printJSON(map[string]any{"published": 0, "duplicates": 0, "refused": []refusedLine{{invalid.Line, truncate(invalid.Reason)}}})
 	}
 	return usageErrorf("nothing was published: %w", err)
 }
 
-func (s *shell) reportPublished(cmd *cli.Command, p *publishRun, err error) error {
-	if cmd.Bool("json") {
+func (s *shell) reportPublished(p *publishRun, err error) error {
+	if s.json {
 		err = errors.Join(err, s.printJSON(map[string]any{"published": p.done, "duplicates": p.duplicates, "refused": p.refused}))
 	} else {
 		fmt.Fprintf(s.out, "%s published", count(p.done, "message", "messages"))
@@ -116,18 +116,18 @@ func (s *shell) reportPublished(cmd *cli.Command, p *publishRun, err error) erro
 }
 
 // publishDryRun validates the input, and shows its first messages.
-func (s *shell) publishDryRun(cmd *cli.Command, in *input, r io.Reader) error {
+func (s *shell) publishDryRun(in *input, r io.Reader) error {
 	var rows []table.Row
 	n := 0
 	for m, err := range in.messages(r) {
 		if err != nil {
-			return s.invalidInput(cmd, err)
+			return s.invalidInput(err)
 		}
 		if n++; n <= sampleRows {
 			rows = append(rows, table.Row{m.line, line(m.ID, narrow), line(m.Type, narrow), line(m.Unique.Key, narrow), preview(m.Body, len(m.Body))})
 		}
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		return s.printJSON(map[string]any{"published": 0, "dry_run": true, "matched": n})
 	}
 	if n > 0 {

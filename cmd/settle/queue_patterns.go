@@ -6,59 +6,18 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/control"
 )
 
 // This file selects several queues by the patterns of -queue.
 
 const wildcard = tablejobs.Wildcard
 
-func queueFlag() cli.Flag {
-	return &cli.StringSliceFlag{Name: "queue", Usage: "instead of the arguments: cover every queue that matches `PATTERN`, in which * is any text (repeatable)"}
-}
-
-// coversSeveral reports whether -queue selects the command's queues.
-func coversSeveral(cmd *cli.Command) bool { return cmd.IsSet("queue") }
-
-// queuePatterns returns the values of -queue. It rejects the arguments and flags that need one queue.
-func queuePatterns(cmd *cli.Command) ([]string, error) {
-	patterns := cmd.StringSlice("queue")
-	if err := misplacedURL(slices.Concat(patterns, cmd.Args().Slice())...); err != nil {
-		return nil, err
-	}
-	if cmd.NArg() > 0 {
-		return nil, usageErrorf("unexpected argument %q; -queue takes neither a further queue nor IDs, so repeat the flag, and quote a * for the shell", cmd.Args().First())
-	}
-	if slices.Contains(patterns, "") { // an unset shell variable
-		return nil, usageErrorf("-queue is empty; give it a name, or '*' for all queues")
-	}
-	for _, flag := range []string{"dead", "from", "allow-live"} {
-		if cmd.IsSet(flag) {
-			return nil, usageErrorf("-%s applies to one queue; name that queue as an argument instead of with -queue", flag)
-		}
-	}
-	return patterns, nil
-}
-
-// matching returns the names that match the first of the patterns that matches any.
-func matching(names []string, patterns ...string) []string {
-	for _, pattern := range patterns {
-		found := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !tablejobs.Matches(pattern, name) })
-		if len(found) > 0 {
-			return found
-		}
-	}
-	return nil
-}
-
 // tableGroups returns the groups of a table, and what is known about their consumers.
-func tableGroups(ctx context.Context, cmd *cli.Command, b sqlq.Browser) (found tableSelection, err error) {
-	ctl, end, unread := openControl(cmd)
+func (s *shell) tableGroups(ctx context.Context, b sqlq.Browser) (found tableSelection, err error) {
+	ctl, end, unread := s.openControl()
 	if unread == nil {
 		defer end()
 	}
@@ -83,32 +42,28 @@ type tableSelection struct {
 
 // selectInTable resolves -queue, which selects all queues if it is not set. A pattern may begin with the
 // table, as a control name does. For dead letters, it may also name their group.
-func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser, isDead bool) (*tableSelection, error) {
-	in, err := tableGroups(ctx, cmd, b)
+func (s *shell) selectInTable(ctx context.Context, t *sqlBackend, b sqlq.Browser, isDead bool) (*tableSelection, error) {
+	in, err := s.tableGroups(ctx, b)
 	if err != nil {
 		return nil, err
 	}
 	in.sqlBackend = t
-	if !coversSeveral(cmd) {
+	if !s.coversSeveral() {
 		return &in, nil
 	}
-	patterns, err := queuePatterns(cmd)
-	if err != nil {
-		return nil, err
-	}
-	for _, given := range patterns {
+	for _, given := range s.args.patterns {
 		pattern, matches := in.resolve(given, isDead)
 		if !matches {
-			pattern, matches = in.resolve(plainPattern(cmd, given), isDead)
+			pattern, matches = in.resolve(s.plainPattern(given), isDead)
 		}
 		if !matches {
-			if err := s.checkUnmatched(ctx, cmd, &in, pattern); err != nil {
+			if err := s.checkUnmatched(ctx, &in, pattern); err != nil {
 				return nil, err
 			}
 		}
 		in.filter.Queues = append(in.filter.Queues, pattern)
-		if pattern != given && pattern != plainPattern(cmd, given) {
-			in.filter.GivenGroups = append(in.filter.GivenGroups, given, plainPattern(cmd, given))
+		if pattern != given && pattern != s.plainPattern(given) {
+			in.filter.GivenGroups = append(in.filter.GivenGroups, given, s.plainPattern(given))
 		}
 	}
 	return &in, nil
@@ -125,8 +80,8 @@ func (in *tableSelection) resolve(pattern string, isDead bool) (_ string, matche
 }
 
 // tableQueues returns the queues of a table that -queue selects, or all without that flag.
-func (s *shell) tableQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser) ([]triage.Group, error) {
-	in, err := s.selectInTable(ctx, cmd, t, b, false)
+func (s *shell) tableQueues(ctx context.Context, t *sqlBackend, b sqlq.Browser) ([]triage.Group, error) {
+	in, err := s.selectInTable(ctx, t, b, false)
 	if err != nil {
 		return nil, err
 	}
@@ -177,9 +132,9 @@ func (s *shell) printResult(result map[string]any) error {
 }
 
 // plainPattern returns a pattern without the table that it may begin with.
-func plainPattern(cmd *cli.Command, pattern string) string {
+func (s *shell) plainPattern(pattern string) string {
 	_, plain, _ := strings.Cut(pattern, "/")
-	if qualified, unqualified := controlNames(cmd, plain); pattern != qualified && pattern != unqualified {
+	if qualified, unqualified := s.controlNames(plain); pattern != qualified && pattern != unqualified {
 		return pattern
 	}
 	return plain
@@ -191,65 +146,19 @@ func (s *shell) warnOfDeadGroup(name string) {
 
 // checkUnmatched reports a pattern that matches no queue. That is not always an error, because a table
 // does not list an empty queue.
-func (s *shell) checkUnmatched(ctx context.Context, cmd *cli.Command, in *tableSelection, pattern string) error {
+func (s *shell) checkUnmatched(ctx context.Context, in *tableSelection, pattern string) error {
 	if queue := in.filter.Listed.QueueWith(pattern); queue != "" {
 		return usageErrorf("%q is the dead-letter queue of %q; pass the name of that queue to -queue", pattern, queue)
 	}
 	if !strings.Contains(pattern, wildcard) && in.table.Group != "" {
-		return s.checkName(ctx, cmd, in.sqlBackend, pattern, warnUnknown)
+		return s.checkName(ctx, in.sqlBackend, pattern, warnUnknown)
 	}
-	s.note("warning: -queue %q matches no queue that has rows in table %q", pattern, queueTable(cmd))
+	s.note("warning: -queue %q matches no queue that has rows in table %q", pattern, s.queueTable())
 	return nil
 }
 
 // nameOf returns the name of a queue. The only queue of a table without groups has the table's name.
 func (t *sqlBackend) nameOf(q sqlq.TableQueue) string { return cmp.Or(q.Name, t.table.Name) }
-
-// controlQueues returns the queues of the control table that -queue selects, sorted by name. A
-// pattern matches the plain names in the command's table or subscription, or else control names.
-func (s *shell) controlQueues(ctx context.Context, cmd *cli.Command, all []control.Queue) ([]control.Queue, error) {
-	patterns, err := queuePatterns(cmd)
-	if err != nil {
-		return nil, err
-	}
-	var former, names []string
-	for _, q := range all {
-		former = append(former, q.Former...)
-	}
-	for _, q := range all {
-		if !slices.Contains(former, q.Name) { // a change to the current name covers it
-			names = append(names, q.Name)
-		}
-	}
-	var selected []control.Queue
-	for _, pattern := range patterns {
-		if !strings.Contains(pattern, wildcard) {
-			q, err := s.resolveWithWarning(ctx, cmd, all, pattern)
-			if err != nil {
-				return nil, err
-			}
-			selected = append(selected, q)
-			continue
-		}
-		qualified, unqualified := controlNames(cmd, pattern)
-		found := matching(names, qualified, unqualified)
-		if len(found) == 0 {
-			found = slices.DeleteFunc(matching(names, pattern), func(name string) bool {
-				return strings.Contains(name, "/") && !strings.Contains(pattern, "/") // j* must not select jobs/emails
-			})
-		}
-		if len(found) == 0 {
-			return nil, usageErrorf("-queue %q matches no queue that a consumer has used; settle limits lists them", pattern)
-		}
-		for _, q := range all {
-			if slices.Contains(found, q.Name) {
-				selected = append(selected, q)
-			}
-		}
-	}
-	slices.SortFunc(selected, func(a, b control.Queue) int { return cmp.Compare(a.Name, b.Name) })
-	return slices.CompactFunc(selected, func(a, b control.Queue) bool { return a.Name == b.Name }), nil
-}
 
 // shares counts the messages of a change by queue.
 type shares []share

@@ -22,11 +22,10 @@ import (
 // selectInQueues selects the jobs of a change in the queues of -queue. A group that is named is treated
 // as if it were the argument.
 func (s *shell) selectInQueues(ctx context.Context, cmd *cli.Command, to jobChange) (c changeSelection, err error) {
-	_, err = queuePatterns(cmd)
-	if err = cmp.Or(err, checkJobSelection(cmd, nil)); err != nil {
+	if err = checkJobSelection(cmd, nil); err != nil {
 		return c, err
 	}
-	in, b, err := s.openTable(ctx, cmd)
+	in, b, err := s.openTable(ctx)
 	if err != nil {
 		return c, err
 	}
@@ -141,13 +140,13 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 	if err != nil {
 		return err
 	}
-	in, err := s.selectInTable(ctx, cmd, t, b, true)
+	in, err := s.selectInTable(ctx, t, b, true)
 	if err != nil {
 		return err
 	}
 	in.filter.Purpose = why
 	in.filter.HasDestination = cmd.IsSet("to")
-	d.name = fmt.Sprintf("table %q", queueTable(cmd))
+	d.name = fmt.Sprintf("table %q", s.queueTable())
 	if d.byQueue, err = s.deadGroups(ctx, cmd, in, d.deadSelection); err != nil {
 		return err
 	}
@@ -158,7 +157,7 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 	}
 	slices.SortStableFunc(d.byQueue, func(a, b *deadSelection) int { return cmp.Compare(a.origin, b.origin) })
 	for _, part := range d.byQueue {
-		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
+		if part.queue, err = s.deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
 			return err
 		}
 		part.filter.From = "" // it stands only for the origin of the rows that record none
@@ -204,21 +203,21 @@ func (s *shell) deadGroups(ctx context.Context, cmd *cli.Command, in *tableSelec
 
 // forgetSharedOrigin keeps a redrive of the group in the argument from inferring a queue from the group's name,
 // if several queues share it.
-func (d *deadScope) forgetSharedOrigin(ctx context.Context, cmd *cli.Command) (err error) {
-	if strings.HasSuffix(d.dlq, deadSuffix) && d.filter.From == "" && len(knownGroups(ctx, cmd, d.server).Owners[d.dlq]) > 1 {
-		d.queue, err = deadQueue(ctx, d.server, cmd, d.dlq, triage.UnknownOrigin)
+func (s *shell) forgetSharedOrigin(ctx context.Context, cmd *cli.Command, d *deadScope) (err error) {
+	if strings.HasSuffix(d.dlq, deadSuffix) && d.filter.From == "" && len(s.knownGroups(ctx, d.server).Owners[d.dlq]) > 1 {
+		d.queue, err = s.deadQueue(ctx, d.server, cmd, d.dlq, triage.UnknownOrigin)
 	}
 	return err
 }
 
 // knownGroups returns what the control table knows about the groups of a queue table. It knows nothing about
 // a broker, or after an error.
-func knownGroups(ctx context.Context, cmd *cli.Command, srv server) (known tablejobs.Groups) {
+func (s *shell) knownGroups(ctx context.Context, srv server) (known tablejobs.Groups) {
 	t, isDatabase := srv.(*sqlBackend)
 	if !isDatabase || !t.loaded {
 		return known
 	}
-	lookUp(ctx, cmd, func(ctx context.Context, ctl *control.Control) {
+	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) {
 		known = (&triage.Directory{Control: ctl}).Groups(ctx, engine.NewQueue(t.db, t.table))
 	})
 	return known

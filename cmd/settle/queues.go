@@ -26,29 +26,29 @@ import (
 const brokerLimit = "brokers cannot list or change single jobs; use settle depth, settle tail and settle dead"
 
 // queues is `settle queues`.
-func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
-	if cmd.NArg() > 0 {
-		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; name the table with -table", cmd.Args().First()))
+func (s *shell) queues(ctx context.Context, _ *cli.Command) error {
+	if err := s.args.none("name the table with -table"); err != nil {
+		return err
 	}
-	t, err := s.openDatabase(cmd, brokerLimit)
+	t, err := s.openDatabase(brokerLimit)
 	if err != nil {
 		return err
 	}
 	defer t.close()
-	return s.printQueues(ctx, cmd, t)
+	return s.printQueues(ctx, t)
 }
 
 // printQueues prints the counts of each queue in the table.
-func (s *shell) printQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend) error {
+func (s *shell) printQueues(ctx context.Context, t *sqlBackend) error {
 	b, err := t.browser(ctx)
 	if err != nil {
 		return err
 	}
-	queues, err := s.tableQueues(ctx, cmd, t, b)
+	queues, err := s.tableQueues(ctx, t, b)
 	if err != nil {
 		return err
 	}
-	shared := s.sharedStates(ctx, cmd)
+	shared := s.sharedStates(ctx)
 	var rows []table.Row
 	var notes []string
 	for _, tq := range queues {
@@ -93,13 +93,13 @@ func (s *shell) printQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend
 		}
 		value["at_least"] = atLeast
 		rows = append(rows, append(row, pauseText(state)))
-		if cmd.Bool("json") {
+		if s.json {
 			if err := s.printJSON(value); err != nil {
 				return err
 			}
 		}
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		return nil
 	}
 	if len(rows) > 0 {
@@ -121,9 +121,9 @@ func (s *shell) printQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend
 }
 
 // sharedStates returns the pauses and limits by queue, if there is a control table.
-func (s *shell) sharedStates(ctx context.Context, cmd *cli.Command) map[string]control.Queue {
+func (s *shell) sharedStates(ctx context.Context) map[string]control.Queue {
 	states := make(map[string]control.Queue)
-	ctl, end, err := openControl(cmd)
+	ctl, end, err := s.openControl()
 	if err == nil {
 		defer end()
 		var all []control.Queue
@@ -139,25 +139,25 @@ func (s *shell) sharedStates(ctx context.Context, cmd *cli.Command) map[string]c
 }
 
 // namedOrFound returns the tables that the arguments name, or else the discovered tables of a kind.
-func (t *sqlBackend) namedOrFound(ctx context.Context, cmd *cli.Command, kind string, of func(inventory) []string) ([]string, error) {
-	if names := cmd.Args().Slice(); len(names) > 0 {
-		return names, misplacedURL(names...)
+func (t *sqlBackend) namedOrFound(ctx context.Context, args arguments, kind string, of func(inventory) []string) ([]string, error) {
+	if len(args.values) > 0 {
+		return args.values, nil
 	}
 	found, err := t.discover(ctx)
 	if err == nil && len(of(found)) == 0 {
-		err = usageErrorf("no %s table found; check -table-prefix and -schema, or name it: %s", kind, usage(cmd))
+		err = usageErrorf("no %s table found; check -table-prefix and -schema, or name it: %s", kind, args.usage)
 	}
 	return of(found), err
 }
 
 // outbox is `settle outbox`.
-func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
-	t, err := s.openDatabase(cmd, "set -url to the database that has the outbox")
+func (s *shell) outbox(ctx context.Context, _ *cli.Command) error {
+	t, err := s.openDatabase("set -url to the database that has the outbox")
 	if err != nil {
 		return err
 	}
 	defer t.close()
-	names, err := t.namedOrFound(ctx, cmd, "outbox", func(i inventory) []string { return i.outboxes })
+	names, err := t.namedOrFound(ctx, s.args, "outbox", func(i inventory) []string { return i.outboxes })
 	if err != nil {
 		return err
 	}
@@ -170,13 +170,13 @@ func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
 		age, seconds := ageOf(d)
 		f := depthFormat{capped: true}
 		rows = append(rows, table.Row{line(name, wide), f.count(d.Ready), f.count(d.InWork), f.count(d.Delayed), f.count(d.Dead), age})
-		if cmd.Bool("json") {
+		if s.json {
 			if err := s.printJSON(map[string]any{"outbox": name, "ready": d.Ready, "in_work": d.InWork, "delayed": d.Delayed, "dead": d.Dead, "age_seconds": seconds}); err != nil {
 				return err
 			}
 		}
 	}
-	if !cmd.Bool("json") {
+	if !s.json {
 		s.print(table.Row{"outbox", "ready", "sending", "delayed", "dead", "age of next"}, rows)
 	}
 	return nil

@@ -13,17 +13,21 @@ import (
 
 // scheduleEntries is `settle schedules`.
 func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
-	t, err := s.openDatabase(cmd, "set -url to the database that has the schedule table")
+	change, entry, err := entryChangeOf(cmd)
+	if err != nil {
+		return err
+	}
+	t, err := s.openDatabase("set -url to the database that has the schedule table")
 	if err != nil {
 		return err
 	}
 	defer t.close()
-	names, err := t.namedOrFound(ctx, cmd, "schedule", func(i inventory) []string { return i.schedules })
+	names, err := t.namedOrFound(ctx, s.args, "schedule", func(i inventory) []string { return i.schedules })
 	if err != nil {
 		return err
 	}
-	if len(requestedChanges(cmd)) > 0 {
-		return s.changeEntry(ctx, cmd, t, names)
+	if change != nil {
+		return s.changeEntry(ctx, t, names, change, entry)
 	}
 	var rows []table.Row
 	var overdue, paused bool
@@ -47,7 +51,7 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 				row[0] = line(name, narrow)
 			}
 			rows = append(rows, row)
-			if cmd.Bool("json") {
+			if s.json {
 				if err := s.printJSON(map[string]any{"table": name, "name": e.Name, "when": e.When, "last": utc(e.Last), "next": utc(e.Next), "overdue": e.Overdue, "paused": e.Paused}); err != nil {
 					return err
 				}
@@ -55,22 +59,22 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 		}
 	}
 	switch {
-	case cmd.Bool("json"):
+	case s.json:
 	case len(rows) == 0:
 		s.note("no schedules; an entry is listed once a scheduler has run it")
 	default:
 		s.print(table.Row{"table", "name", "when", "last run", "next run", "status"}, rows)
 		if paused {
 			s.note("\npaused: the times advance, but nothing is enqueued, except by releases that cannot pause")
-			s.note("resume an entry: settle%s schedules -resume NAME", repeatedFlags(cmd))
+			s.note("resume an entry: settle%s schedules -resume NAME", s.repeatedFlags())
 		}
 		if overdue {
 			s.note("\noverdue: no scheduler is running, publishing fails, or the entry was removed or given other times")
-			s.note("forget a removed entry: settle%s schedules -forget NAME", repeatedFlags(cmd))
+			s.note("forget a removed entry: settle%s schedules -forget NAME", s.repeatedFlags())
 		}
 	}
-	if found, err := t.discover(ctx); err == nil && len(found.stores) > 0 && !cmd.Bool("json") {
-		s.note("\nthe database also has stored schedules: settle%s stored-schedules list", repeatedFlags(cmd))
+	if found, err := t.discover(ctx); err == nil && len(found.stores) > 0 && !s.json {
+		s.note("\nthe database also has stored schedules: settle%s stored-schedules list", s.repeatedFlags())
 	}
 	return nil
 }

@@ -35,24 +35,23 @@ func scheduleFlags() (flags []cli.Flag) {
 	return flags
 }
 
-// requestedChanges returns the changes whose flags are set.
-func requestedChanges(cmd *cli.Command) []entryChange {
-	return slices.DeleteFunc(slices.Clone(entryChanges), func(c entryChange) bool { return !cmd.IsSet(c.flag) })
+// entryChangeOf returns the change whose flag is set, or nil, and the name of its entry.
+func entryChangeOf(cmd *cli.Command) (_ *entryChange, name string, err error) {
+	changes := slices.DeleteFunc(slices.Clone(entryChanges), func(c entryChange) bool { return !cmd.IsSet(c.flag) })
+	switch len(changes) {
+	case 0:
+		return nil, "", nil
+	case 1:
+		name = cmd.String(changes[0].flag)
+		return &changes[0], name, misplacedURL(name)
+	}
+	return nil, "", usageErrorf("-%s cannot be combined with -%s", changes[0].flag, changes[1].flag)
 }
 
 // changeEntry is `settle schedules` with -pause, -resume or -forget.
-func (s *shell) changeEntry(ctx context.Context, cmd *cli.Command, t *sqlBackend, tables []string) error {
-	changes := requestedChanges(cmd)
-	if len(changes) > 1 {
-		return usageErrorf("-%s cannot be combined with -%s", changes[0].flag, changes[1].flag)
-	}
-	c := changes[0]
-	name := cmd.String(c.flag)
+func (s *shell) changeEntry(ctx context.Context, t *sqlBackend, tables []string, c *entryChange, name string) error {
 	if len(tables) > 1 {
 		return usageErrorf("-%s needs one schedule table as its argument; choose from: %s", c.flag, strings.Join(tables, ", "))
-	}
-	if err := misplacedURL(name); err != nil {
-		return err
 	}
 	err := c.apply(t.scheduler(tables[0]), ctx, name)
 	if c.flag != "forget" { // scripts depend on its exit code
@@ -61,7 +60,7 @@ func (s *shell) changeEntry(ctx context.Context, cmd *cli.Command, t *sqlBackend
 	if err != nil {
 		return err
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		return s.printJSON(map[string]any{"table": tables[0], c.field: name})
 	}
 	fmt.Fprintf(s.out, "%s the schedule %q\n", c.did, name)

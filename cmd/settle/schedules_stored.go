@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	_ "time/tzdata" // resuming a stored schedule needs its zone, which the host may lack
@@ -35,7 +36,7 @@ var storedChanges = []storedChange{
 
 func (s *shell) storedSchedulesCommand() *cli.Command {
 	storeFlag := func() cli.Flag {
-		return &cli.StringFlag{Name: "store", Usage: "`TABLE` of the store, or SCHEMA.TABLE (default: the only one in the database)"}
+		return &cli.StringFlag{Name: "store", Validator: checkStoreName, Usage: "`TABLE` of the store, or SCHEMA.TABLE (default: the only one in the database)"}
 	}
 	below := []*cli.Command{s.command("list", "list schedules by name, with their last and next run", "", s.storedList, []cli.Flag{
 		storeFlag(),
@@ -48,7 +49,9 @@ func (s *shell) storedSchedulesCommand() *cli.Command {
 		if c.question != "" {
 			flags = append(flags, yesFlag())
 		}
-		action := func(ctx context.Context, cmd *cli.Command) error { return markNotFound(s.changeStored(ctx, cmd, c)) }
+		action := func(ctx context.Context, cmd *cli.Command) error {
+			return markNotFound(s.changeStored(ctx, cmd.String("store"), c))
+		}
 		below = append(below, s.command(c.name, c.usage, "NAME", action, flags))
 	}
 	return s.command("stored-schedules", "list, pause, resume, run and delete the schedules that are stored as data", "", s.group, nil, below...)
@@ -60,13 +63,15 @@ func (t *sqlBackend) store(name string) *schedule.Store {
 	return &schedule.Store{DB: t, TableSchema: schema, Table: table}
 }
 
-// openStore opens the store in -store, or else the only one that the database has.
-func (s *shell) openStore(ctx context.Context, cmd *cli.Command) (store *schedule.Store, end func(), err error) {
-	t, err := s.openDatabase(cmd, "set -url to the database that has the stored schedules")
+// openStore opens the named store, or else the only one that the database has.
+func (s *shell) openStore(ctx context.Context, name string) (store *schedule.Store, end func(), err error) {
+	t, err := s.openDatabase("set -url to the database that has the stored schedules")
 	if err != nil {
 		return nil, nil, err
 	}
-	name, err := t.storeTable(ctx, cmd)
+	if name == "" {
+		name, err = t.onlyStore(ctx)
+	}
 	if err != nil {
 		t.close()
 		return nil, nil, err
@@ -74,13 +79,15 @@ func (s *shell) openStore(ctx context.Context, cmd *cli.Command) (store *schedul
 	return t.store(name), t.close, nil
 }
 
-func (t *sqlBackend) storeTable(ctx context.Context, cmd *cli.Command) (string, error) {
-	if name := cmd.String("store"); cmd.IsSet("store") {
-		if _, table := splitName(name); table == "" { // it would select the default table
-			return "", usageErrorf("invalid -store %q; write TABLE or SCHEMA.TABLE", name)
-		}
-		return name, misplacedURL(name)
+// checkStoreName validates -store. An empty name would select the default table.
+func checkStoreName(name string) error {
+	if _, table := splitName(name); table == "" {
+		return errors.New("invalid -store; write TABLE or SCHEMA.TABLE")
 	}
+	return misplacedURL(name)
+}
+
+func (t *sqlBackend) onlyStore(ctx context.Context) (string, error) {
 	found, err := t.discover(ctx)
 	switch {
 	case err != nil:
@@ -95,23 +102,23 @@ func (t *sqlBackend) storeTable(ctx context.Context, cmd *cli.Command) (string, 
 
 // storedList is `settle stored-schedules list`.
 func (s *shell) storedList(ctx context.Context, cmd *cli.Command) error {
-	limit := cmd.Int("limit")
-	switch {
-	case cmd.NArg() > 0:
-		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; select names with -prefix, and the table with -store", cmd.Args().First()))
-	case limit < 0:
+	storeName, prefix, after, limit := cmd.String("store"), cmd.String("prefix"), cmd.String("after"), cmd.Int("limit")
+	if err := s.args.none("select names with -prefix, and the table with -store"); err != nil {
+		return err
+	}
+	if limit < 0 {
 		return usageErrorf("invalid -limit %d; use a positive number, or 0 to list all", limit)
 	}
-	store, end, err := s.openStore(ctx, cmd)
+	store, end, err := s.openStore(ctx, storeName)
 	if err != nil {
 		return err
 	}
 	defer end()
-	all, next, err := readStored(ctx, store, cmd.String("prefix"), cmd.String("after"), limit)
+	all, next, err := readStored(ctx, store, prefix, after, limit)
 	if err != nil {
 		return err
 	}
-	if err := s.printStored(cmd, all); err != nil {
+	if err := s.printStored(all); err != nil {
 		return err
 	}
 	if next != "" {
@@ -136,7 +143,7 @@ func readStored(ctx context.Context, store *schedule.Store, prefix, after string
 	}
 }
 
-func (s *shell) printStored(cmd *cli.Command, all []schedule.Stored) error {
+func (s *shell) printStored(all []schedule.Stored) error {
 	var rows []table.Row
 	for _, e := range all {
 		job, unreadable := e.Job()
@@ -144,7 +151,7 @@ func (s *shell) printStored(cmd *cli.Command, all []schedule.Stored) error {
 		if err := cmp.Or(e.Err, unreadable); err != nil {
 			failure = err.Error()
 		}
-		if !cmd.Bool("json") {
+		if !s.json {
 			rows = append(rows, table.Row{
 				printable(e.Name), line(e.When.String(), wide), line(e.Queue, narrow), line(job.Type, narrow),
 				cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), storedStatus(e), line(failure, causeWidth),
@@ -161,7 +168,7 @@ func (s *shell) printStored(cmd *cli.Command, all []schedule.Stored) error {
 	}
 	if len(rows) > 0 {
 		s.print(table.Row{"name", "when", "queue", "type", "last run", "next run", "status", "error"}, rows)
-	} else if !cmd.Bool("json") {
+	} else if !s.json {
 		s.note("no matching stored schedules")
 	}
 	return nil
@@ -182,13 +189,13 @@ func storedStatus(e schedule.Stored) string {
 }
 
 // changeStored runs one of storedChanges.
-func (s *shell) changeStored(ctx context.Context, cmd *cli.Command, c storedChange) error {
-	args, err := arguments(cmd, "NAME")
+func (s *shell) changeStored(ctx context.Context, storeName string, c storedChange) error {
+	args, err := s.args.take("NAME")
 	if err != nil {
 		return err
 	}
 	name := args[0]
-	store, end, err := s.openStore(ctx, cmd)
+	store, end, err := s.openStore(ctx, storeName)
 	if err != nil {
 		return err
 	}
@@ -197,9 +204,9 @@ func (s *shell) changeStored(ctx context.Context, cmd *cli.Command, c storedChan
 		return err
 	}
 	result := fmt.Sprintf("dry run: would %s the schedule %q", c.name, name)
-	if !cmd.Bool("dry-run") {
+	if !s.dryRun {
 		if c.question != "" {
-			err = s.confirm(cmd, fmt.Sprintf(c.question, name))
+			err = s.confirm(fmt.Sprintf(c.question, name))
 		}
 		if err == nil {
 			err = c.apply(store, ctx, name)
@@ -209,8 +216,8 @@ func (s *shell) changeStored(ctx context.Context, cmd *cli.Command, c storedChan
 		}
 		result = fmt.Sprintf(c.did, name)
 	}
-	if cmd.Bool("json") {
-		return s.printJSON(map[string]any{"name": name, "action": c.name, "dry_run": cmd.Bool("dry-run")})
+	if s.json {
+		return s.printJSON(map[string]any{"name": name, "action": c.name, "dry_run": s.dryRun})
 	}
 	_, err = fmt.Fprintln(s.out, result)
 	return err

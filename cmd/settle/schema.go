@@ -19,43 +19,53 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
+// initOptions are the flags of `settle init`.
+type initOptions struct {
+	tables, tool, outbox, dir string
+	control, baseline, down   bool
+}
+
 // schema is `settle init`. The SQL of the queue table and the control table needs no server. That of
 // an outbox depends on the existing tables.
 func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
-	name := cmd.String("outbox")
+	o := initOptions{
+		tables: cmd.String("tables"), tool: cmd.String("tool"), outbox: cmd.String("outbox"), dir: cmd.String("dir"),
+		control: cmd.Bool("control"), baseline: cmd.Bool("baseline"), down: cmd.Bool("down"),
+	}
+	name := o.outbox
 	up := ""
 	down := ""
 	var err error
 	switch {
 	case cmd.IsSet("tables"):
-		return s.schemaSet(cmd)
+		return s.schemaSet(o)
 	case cmd.IsSet("tool"):
 		return usageErrorf("-tool needs -tables, such as -tables all")
-	case cmd.Bool("baseline"):
+	case o.baseline:
 		return usageErrorf("-baseline needs -tables, such as -tables all")
-	case name != "" && cmd.Bool("control"):
+	case name != "" && o.control:
 		return usageErrorf("-outbox and -control cannot be combined")
 	case name != "":
-		name = scopeOf(cmd).qualify(name)
-		up, down, err = s.outboxSchema(ctx, cmd, name)
-	case cmd.Bool("control"):
-		name = controlTable(cmd)
-		up, down, err = controlSchema(cmd, name)
+		name = s.scope.qualify(name)
+		up, down, err = s.outboxSchema(ctx, name, o.dir)
+	case o.control:
+		name = s.controlTable()
+		up, down, err = s.controlSchema(name)
 	default:
-		name = queueTable(cmd)
-		if up, down, err = queueSchema(cmd, name); err == nil && !cmd.Bool("down") {
+		name = s.queueTable()
+		if up, down, err = s.queueSchema(name); err == nil && !o.down {
 			defer s.note("note: this is a sqlq.Standard table; for sqlq.Jobs use -tables queue, or -tables all for all of settle's tables")
 		}
 	}
-	switch dir := cmd.String("dir"); {
+	switch dir := o.dir; {
 	case err != nil:
 		return err
 	case dir != "":
-		if cmd.String("outbox") == "" && createsTable(dir, name) { // only the earlier file may drop it
+		if o.outbox == "" && createsTable(dir, name) { // only the earlier file may drop it
 			down = noStatement
 		}
 		return s.writeMigration(dir, []sqlq.File{{Name: "0_" + name + ".up.sql", Text: up}, {Name: "0_" + name + ".down.sql", Text: down}})
-	case cmd.Bool("down"):
+	case o.down:
 		up = down
 	}
 	_, err = fmt.Fprint(s.out, up)
@@ -66,23 +76,23 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 var placeholderAddresses = map[string]string{kindPostgres: "postgres://localhost/app", kindMySQL: "/app", kindSQLite: os.DevNull}
 
 // dialectOf opens, without connecting, a database of the kind that the argument or else url names.
-func dialectOf(cmd *cli.Command, url string) (*engine.Database, func() error, error) {
-	if cmd.NArg() > 0 {
-		url = cmd.Args().First() + "://"
+func (s *shell) dialectOf(url string) (*engine.Database, func() error, error) {
+	if len(s.args.values) > 0 {
+		url = s.args.values[0] + "://"
 	}
 	kind, _, _ := parseURL(url) // the address is not needed
-	if placeholderAddresses[kind] == "" || cmd.NArg() > 1 {
+	if placeholderAddresses[kind] == "" || len(s.args.values) > 1 {
 		return nil, nil, usageErrorf("name the database: settle init postgres, mysql or sqlite")
 	}
 	return openEngine(kind, placeholderAddresses[kind])
 }
 
-func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
-	db, end, err := dialectOf(cmd, cmd.String("url"))
+func (s *shell) queueSchema(name string) (up, down string, err error) {
+	db, end, err := s.dialectOf(s.url)
 	if err != nil {
 		return "", "", err
 	}
-	t, err := namedTable(name, cmd.StringMap("column"))
+	t, err := namedTable(name, s.columns)
 	queue := engine.NewQueue(db, t)
 	if err = cmp.Or(err, checkSettings(queue)); err == nil {
 		first := queue.Migrations()[0]
@@ -100,27 +110,27 @@ func checkSettings(queue *engine.Queue) error {
 	return queue.CreateTable(context.Background()) // it only returns the reason
 }
 
-func controlSchema(cmd *cli.Command, name string) (up, down string, err error) {
-	db, end, err := dialectOf(cmd, cmp.Or(cmd.String("control-url"), cmd.String("url")))
+func (s *shell) controlSchema(name string) (up, down string, err error) {
+	db, end, err := s.dialectOf(cmp.Or(s.controlURL, s.url))
 	if err != nil {
 		return "", "", err
 	}
 	_, table := splitName(name)
-	steps := newControl(cmd, &sqlBackend{db: db}).Migrations()
+	steps := s.newControl(&sqlBackend{db: db}).Migrations()
 	if steps == nil || table == "" {
 		return "", "", errors.Join(usageErrorf("invalid -control-table; write TABLE or SCHEMA.TABLE"), end())
 	}
 	return sqlq.SQL(steps[0].Up), dropTableSQL(steps[0]), end()
 }
 
-func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string) (up, down string, err error) {
-	srv, err := s.open(cmd)
+func (s *shell) outboxSchema(ctx context.Context, name, dir string) (up, down string, err error) {
+	srv, err := s.open()
 	if err != nil {
 		return "", "", err
 	}
 	defer srv.close()
 	t, ok := srv.(*sqlBackend)
-	if !ok || cmd.NArg() > 0 {
+	if !ok || len(s.args.values) > 0 {
 		return "", "", usageErrorf("-outbox reads the existing tables; set -url to the database (postgres://, mysql:// or sqlite:PATH) and pass no argument")
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -143,7 +153,7 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 		case len(columns) == 0: // the script leaves out only a table that exists
 			return "", "", err
 		}
-		if len(columns) == 0 || cmd.String("dir") == "" { // a down file drops only what its up file creates
+		if len(columns) == 0 || dir == "" { // a down file drops only what its up file creates
 			down += dropTableSQL(creation)
 		}
 	}

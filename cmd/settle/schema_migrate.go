@@ -27,21 +27,22 @@ type migrationRun struct {
 
 // migrate is `settle migrate`. It has no timeout, because an index build can take long.
 func (s *shell) migrate(ctx context.Context, cmd *cli.Command) error {
-	if cmd.NArg() > 0 {
+	tables := cmd.String("tables")
+	if len(s.args.values) > 0 {
 		return usageErrorf("settle migrate takes no arguments; name the database with -url, and the tables with -tables")
 	}
-	if err := misplacedURL(cmd.String("table"), cmd.String("tables"), cmd.String("control-table")); err != nil {
+	if err := misplacedURL(tables); err != nil {
 		return err
 	}
 	var runs []*migrationRun
 	byURL := map[string]*migrationRun{}
-	for _, item := range tableItems(cmd) {
+	for _, item := range tableItems(tables) {
 		if strings.Contains(item, "@") {
 			return usageErrorf("-tables %s: remove the version; settle migrate reads the table's schema", item)
 		}
-		url := cmd.String("url")
+		url := s.url
 		if kind, _, _ := strings.Cut(item, "="); kind == "control" {
-			url = cmp.Or(cmd.String("control-url"), url)
+			url = cmp.Or(s.controlURL, url)
 		}
 		run := byURL[url]
 		if run == nil {
@@ -55,7 +56,7 @@ func (s *shell) migrate(ctx context.Context, cmd *cli.Command) error {
 			byURL[url] = run
 			runs = append(runs, run)
 		}
-		table, err := parseTableItem(cmd, run.db, item)
+		table, err := s.parseTableItem(run.db, item)
 		if err != nil {
 			return err
 		}

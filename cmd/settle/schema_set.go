@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -30,36 +28,35 @@ var migrationTools = map[string]sqlq.Tool{"golang-migrate": sqlq.GolangMigrate, 
 
 // schemaSet prints the migrations of the tables in -tables, or appends those that -dir lacks. A file's
 // name identifies its step, so the numbers of existing files never change.
-func (s *shell) schemaSet(cmd *cli.Command) error {
-	tool, known := migrationTools[cmp.Or(cmd.String("tool"), "golang-migrate")]
+func (s *shell) schemaSet(o initOptions) error {
+	tool, known := migrationTools[cmp.Or(o.tool, "golang-migrate")]
 	switch {
 	case !known:
-		return usageErrorf("-tool %s: use goose or golang-migrate", cmd.String("tool"))
-	case cmd.String("outbox") != "" || cmd.Bool("control") || cmd.Bool("down"):
+		return usageErrorf("-tool %s: use goose or golang-migrate", o.tool)
+	case o.outbox != "" || o.control || o.down:
 		return usageErrorf("-tables cannot be combined with -outbox, -control or -down")
 	}
-	db, end, err := dialectOf(cmd, cmd.String("url"))
+	db, end, err := s.dialectOf(s.url)
 	if err != nil {
 		return err
 	}
 	defer end()
-	dir := cmd.String("dir")
 	var tables []*tableItem
 	var all sqlq.Migrations
-	for _, item := range tableItems(cmd) {
-		table, err := parseTableItem(cmd, db, item)
+	for _, item := range tableItems(o.tables) {
+		table, err := s.parseTableItem(db, item)
 		if err != nil {
 			return err
 		}
 		tables = append(tables, table)
-		all = append(all, table.stepsFor(dir, cmd.Bool("baseline"))...)
+		all = append(all, table.stepsFor(o.dir, o.baseline)...)
 	}
 	s.warnOfSplitSchema(tables)
 	for _, m := range all {
-		if dir == "" {
+		if o.dir == "" {
 			_, err = fmt.Fprintf(s.out, "-- %s\n%s\n", m.Name, sqlq.SQL(m.Up))
-		} else if files := m.Files(tool); !hasMigration(dir, files[0].Name) {
-			err = s.writeMigration(dir, files)
+		} else if files := m.Files(tool); !hasMigration(o.dir, files[0].Name) {
+			err = s.writeMigration(o.dir, files)
 		}
 		if err != nil {
 			return err
@@ -69,8 +66,7 @@ func (s *shell) schemaSet(cmd *cli.Command) error {
 }
 
 // tableItems returns the items of -tables.
-func tableItems(cmd *cli.Command) []string {
-	list := cmd.String("tables")
+func tableItems(list string) []string {
 	if list == "all" {
 		list = tableKinds
 	}
@@ -84,21 +80,21 @@ type tableItem struct {
 	steps      sqlq.Migrations
 }
 
-func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableItem, error) {
+func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, error) {
 	spec, at, exists := strings.Cut(item, "@")
 	version, err := strconv.Atoi(at)
 	if exists && (err != nil || version < 1) {
 		return nil, usageErrorf("-tables %s: write the version of the existing table after @, as in queue@6", item)
 	}
 	kind, name, _ := strings.Cut(spec, "=")
-	scope := scopeOf(cmd)
+	scope := s.scope
 	name = scope.qualify(cmp.Or(name, map[string]string{
-		"queue":    queueTable(cmd),
-		"batch":    queueTable(cmd), // named after the job table
+		"queue":    s.queueTable(),
+		"batch":    s.queueTable(), // named after the job table
 		"outbox":   scope.prefix + "outbox",
 		"inbox":    scope.prefix + "inbox",
 		"schedule": scope.prefix + tableprefix.Schedules,
-		"control":  controlTable(cmd),
+		"control":  s.controlTable(),
 		storeKind:  scope.prefix + tableprefix.StoredSchedules,
 	}[kind]))
 	schema, table := splitName(name)
@@ -106,7 +102,7 @@ func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableI
 	var steps sqlq.Migrations
 	switch kind {
 	case "queue", "batch":
-		t, err := withColumns(sqlq.Jobs(name, "queue"), cmd.StringMap("column"))
+		t, err := withColumns(sqlq.Jobs(name, "queue"), s.columns)
 		if err != nil {
 			return nil, err
 		}

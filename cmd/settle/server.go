@@ -3,16 +3,12 @@ package main
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"log/slog"
 	"maps"
 	"os"
 	"slices"
-	"strings"
 	"time"
-
-	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
@@ -38,23 +34,47 @@ type server interface {
 	close()
 }
 
+// target is the server and the tables that the global flags select. The name of a queue can replace
+// its table or its subscription: see [target.at].
+type target struct {
+	url, managementURL, token, subscription string
+
+	scope               tableScope
+	table               string // as given, without the scope
+	columns             map[string]string
+	controlURL, control string // control is the table, as given
+
+	namesTable, namesControl bool // the user has chosen the table, if only the default one
+	allowUnknown             bool
+}
+
 // open returns the server that -url names, without connecting.
-func (s *shell) open(cmd *cli.Command) (server, error) {
-	kind, address, err := parseURL(cmd.String("url"))
+func (s *shell) open() (server, error) {
+	kind, _, err := parseURL(s.url)
 	if err != nil {
 		return nil, err
 	}
-	if err := misplacedURL(cmd.String("table"), cmd.String("subscription"), cmd.String("from"), cmd.String("to"), cmd.String("dead")); err != nil {
-		return nil, err
-	}
-	if kind == kindRabbit && cmd.String("token") != os.Getenv("SETTLE_TOKEN") {
+	if kind == kindRabbit && s.token != os.Getenv("SETTLE_TOKEN") {
 		return nil, usageErrorf("-token applies only to Pulsar and Kafka; for RabbitMQ, put the token in -url as the password")
 	}
-	s.warnIgnored(cmd, kind)
-	srv, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), queueTable(cmd), cmd.StringMap("column"), cmd.String("management-url")}, s.errs)
+	s.warnIgnored(kind)
+	srv, err := s.connect(s.errs)
 	if t, ok := srv.(*sqlBackend); ok {
 		t.warn = s.note
-		t.scope = scopeOf(cmd)
+	}
+	return srv, err
+}
+
+// connect is like [shell.open], but only writes the warnings of a broker's client, to logs.
+func (g target) connect(logs io.Writer) (server, error) {
+	kind, address, err := parseURL(g.url)
+	if err != nil {
+		return nil, err
+	}
+	srv, err := connect(kind, address, settings{g.token, g.subscription, g.queueTable(), g.columns, g.managementURL}, logs)
+	if t, ok := srv.(*sqlBackend); ok {
+		t.warn = func(string, ...any) {}
+		t.scope = g.scope
 	}
 	return srv, err
 }
@@ -84,66 +104,41 @@ func connect(kind, address string, with settings, logs io.Writer) (server, error
 
 // warnIgnored names the flags that do not apply to a kind of server. The environment is exempt,
 // because it may be set for another server.
-func (s *shell) warnIgnored(cmd *cli.Command, kind string) {
+func (s *shell) warnIgnored(kind string) {
 	b, isBroker := brokerOf(kind)
-	if !b.subscriptions && (cmd.String("token") != os.Getenv("SETTLE_TOKEN") || cmd.IsSet("subscription")) {
+	if !b.subscriptions && (s.token != os.Getenv("SETTLE_TOKEN") || s.subscription != "") {
 		s.note("warning: -token and -subscription apply only to Pulsar and Kafka, and are ignored")
 	}
-	if kind != kindRabbit && cmd.String("management-url") != os.Getenv("SETTLE_MANAGEMENT_URL") {
+	if kind != kindRabbit && s.managementURL != os.Getenv("SETTLE_MANAGEMENT_URL") {
 		s.note("warning: -management-url applies only to RabbitMQ and is ignored")
 	}
-	if isBroker && (cmd.String("table") != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) || cmd.IsSet("column")) {
+	if isBroker && (s.table != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) || len(s.columns) > 0) {
 		s.note("warning: -table and -column apply only to databases and are ignored")
 	}
-}
-
-// arguments returns the positional arguments. The first of names is required and the others are
-// optional. A last name that ends in "..." allows any number of arguments.
-func arguments(cmd *cli.Command, names ...string) ([]string, error) {
-	args := cmd.Args().Slice()
-	if err := misplacedURL(args...); err != nil {
-		return nil, err
-	}
-	many := strings.HasSuffix(names[len(names)-1], "...")
-	switch {
-	case len(args) == 0 || args[0] == "":
-		return nil, usageErrorf("missing %s; usage: %s", strings.TrimSuffix(names[0], "..."), usage(cmd))
-	case len(args) > len(names) && !many:
-		return nil, usageErrorf("unexpected argument %q; usage: %s", args[len(names)], usage(cmd))
-	}
-	return args, nil
-}
-
-func usage(cmd *cli.Command) string {
-	text := fmt.Sprintf("%s [flags] %s", cmd.FullName(), cmd.ArgsUsage)
-	if slices.ContainsFunc(cmd.Flags, func(f cli.Flag) bool { return f.Names()[0] == "queue" }) {
-		text += ", or with -queue PATTERN for several queues"
-	}
-	return text
 }
 
 // repeatedFlags returns the flags that a suggested command needs to reach the same queues. It omits
 // values that the environment supplies, and prints placeholders for the URL and the token, which can
 // hold secrets.
-func repeatedFlags(cmd *cli.Command) (flags string) {
-	if cmd.String("url") != os.Getenv("SETTLE_URL") {
+func (g target) repeatedFlags() (flags string) {
+	if g.url != os.Getenv("SETTLE_URL") {
 		flags = " -url URL"
 	}
-	if cmd.String("token") != os.Getenv("SETTLE_TOKEN") {
+	if g.token != os.Getenv("SETTLE_TOKEN") {
 		flags += " -token TOKEN"
 	}
-	if cmd.String("management-url") != os.Getenv("SETTLE_MANAGEMENT_URL") {
+	if g.managementURL != os.Getenv("SETTLE_MANAGEMENT_URL") {
 		flags += " -management-url URL"
 	}
-	flags += repeatedScopeFlags(cmd)
-	if table := cmd.String("table"); table != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) {
+	flags += g.scope.repeatedFlags()
+	if table := g.table; table != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) {
 		flags += " -table " + shellQuote(table)
 	}
-	if name := cmd.String("subscription"); name != "" {
+	if name := g.subscription; name != "" {
 		flags += " -subscription " + shellQuote(name)
 	}
-	for _, role := range slices.Sorted(maps.Keys(cmd.StringMap("column"))) {
-		flags += " -column " + shellQuote(role+"="+cmd.StringMap("column")[role])
+	for _, role := range slices.Sorted(maps.Keys(g.columns)) {
+		flags += " -column " + shellQuote(role+"="+g.columns[role])
 	}
 	return flags
 }

@@ -31,12 +31,31 @@ func (s *shell) statusCommand() *cli.Command {
 	})
 }
 
+// statusOptions are the flags of `settle status`.
+type statusOptions struct {
+	check, checkUrgent bool
+	maxAge             time.Duration // 0 for none
+	maxBacklog         *int
+	ignore             []string
+}
+
+func statusOptionsOf(cmd *cli.Command) (statusOptions, error) {
+	o := statusOptions{check: cmd.Bool("check"), checkUrgent: cmd.Bool("check-urgent"), maxAge: cmd.Duration("max-age"), ignore: cmd.StringSlice("ignore")}
+	if cmd.IsSet("max-backlog") {
+		o.maxBacklog = new(cmd.Int("max-backlog"))
+	}
+	if cmd.IsSet("max-age") && o.maxAge <= 0 || cmd.Int("max-backlog") < 0 {
+		return o, usageErrorf("-max-age must be positive, and -max-backlog must not be negative")
+	}
+	return o, nil
+}
+
 // statusReport collects the results of one `settle status`.
 type statusReport struct {
-	ctl    *control.Control // nil if there is none, or if it cannot be read
-	known  []control.Queue
-	fleet  control.Fleet
-	maxAge time.Duration // -max-age, or 0
+	statusOptions
+	ctl   *control.Control // nil if there is none, or if it cannot be read
+	known []control.Queue
+	fleet control.Fleet
 
 	server    server                              // nil unless -url is open
 	tables    map[string]sqlq.Browser             // by queue; nil for a broker's
@@ -50,9 +69,9 @@ type statusReport struct {
 	err       error // the first failure that makes the report unreliable
 }
 
-func newStatusReport(cmd *cli.Command) *statusReport {
+func newStatusReport(o statusOptions) *statusReport {
 	return &statusReport{
-		maxAge: cmd.Duration("max-age"), sources: make(map[string]control.Source), steps: make(map[string]string),
+		statusOptions: o, sources: make(map[string]control.Source), steps: make(map[string]string),
 		tables: make(map[string]sqlq.Browser), formats: make(map[string]depthFormat),
 		facts: triage.Facts{FleetOptions: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int)}},
 	}
@@ -60,22 +79,20 @@ func newStatusReport(cmd *cli.Command) *statusReport {
 
 // status is `settle status`. It prints what it could read, also if the rest fails.
 func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
-	if err := checkBrokerArguments(cmd); err != nil {
+	o, err := statusOptionsOf(cmd)
+	if err = cmp.Or(s.checkBrokerArguments(), err); err != nil {
 		return err
 	}
-	if cmd.IsSet("max-age") && cmd.Duration("max-age") <= 0 || cmd.Int("max-backlog") < 0 {
-		return usageErrorf("-max-age must be positive, and -max-backlog must not be negative")
-	}
-	ctl, end, err := optionalControl(cmd)
+	ctl, end, err := s.optionalControl()
 	if err != nil {
 		return err
 	}
 	defer end()
-	r := newStatusReport(cmd)
-	if err := r.readControl(ctx, cmd, ctl); err != nil {
+	r := newStatusReport(o)
+	if err := s.readControl(ctx, r, ctl); err != nil {
 		return err
 	}
-	r.fail(s.readServer(ctx, cmd, r))
+	r.fail(s.readServer(ctx, r))
 	if r.server != nil {
 		defer r.server.close()
 	}
@@ -87,20 +104,19 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 	}
 	r.hideOldFigures()
 	s.estimateBacklogs(ctx, r)
-	r.applyFlags(cmd)
+	r.applyOptions()
 	r.locateJobs(ctx)
 	if r.err != nil {
 		r.skip("everything that a failed request would have shown")
 	}
-	err = cmp.Or(s.printStatus(cmd, r), r.err)
+	err = cmp.Or(s.printStatus(r), r.err)
 	fails := func(a control.Attention) bool {
-		return cmd.Bool("check") && a.Severity != settle.SeverityInfo || cmd.Bool("check-urgent") && a.Severity == settle.SeverityUrgent
+		return o.check && a.Severity != settle.SeverityInfo || o.checkUrgent && a.Severity == settle.SeverityUrgent
 	}
 	if err == nil && slices.ContainsFunc(r.fleet.Attention, fails) {
 		err = errAttention
 	}
-	checks := cmd.Bool("check") || cmd.Bool("check-urgent")
-	if err == nil && checks && r.checksNoService() && !cmd.IsSet("table") {
+	if err == nil && (o.check || o.checkUrgent) && r.checksNoService() && !s.namesTable {
 		return r.unread.err()
 	}
 	if unread := r.unread.err(); unread != nil {
@@ -123,7 +139,7 @@ func (r *statusReport) skip(format string, args ...any) {
 }
 
 // readControl reads the control table, if ctl is not nil. It returns an error if nothing else can be shown.
-func (r *statusReport) readControl(ctx context.Context, cmd *cli.Command, ctl *control.Control) (err error) {
+func (s *shell) readControl(ctx context.Context, r *statusReport, ctl *control.Control) (err error) {
 	const reported = "failing jobs, hung handlers, new dead letters, pauses and trends"
 	if ctl == nil {
 		r.skip("%s: set SETTLE_CONTROL_URL to the database that has the control table", reported)
@@ -131,7 +147,7 @@ func (r *statusReport) readControl(ctx context.Context, cmd *cli.Command, ctl *c
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	r.known, err = controlledQueues(ctx, cmd, ctl)
+	r.known, err = s.controlledQueues(ctx, ctl)
 	if err == nil {
 		r.fleet, err = ctl.Fleet(ctx, control.FleetOptions{})
 	}
@@ -147,9 +163,9 @@ func (r *statusReport) readControl(ctx context.Context, cmd *cli.Command, ctl *c
 				r.skip("failing jobs and hung handlers on %s (pid %d): the process does not report them", w.Host, w.PID)
 			}
 		}
-	case noTable && cmd.String("control-url") == "" && !cmd.IsSet("control-table"):
+	case noTable && s.controlURL == "" && !s.namesControl:
 		r.skip("%s: %v", reported, err)
-	case !noTable && namesBroker(cmd):
+	case !noTable && s.namesBroker():
 		r.fail(err)
 	default:
 		return err
@@ -199,8 +215,8 @@ func (s *shell) estimateBacklogs(ctx context.Context, r *statusReport) {
 	}
 }
 
-// applyFlags applies the thresholds and -ignore.
-func (r *statusReport) applyFlags(cmd *cli.Command) {
+// applyOptions applies the thresholds and -ignore.
+func (r *statusReport) applyOptions() {
 	all := r.fleet.Attention
 	if r.ctl == nil && r.maxAge > 0 { // the flag replaces the default age
 		all = slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == control.AttentionStalled })
@@ -211,7 +227,7 @@ func (r *statusReport) applyFlags(cmd *cli.Command) {
 		}
 		switch f := r.formats[q.Name]; {
 		case q.Backlog == nil, *q.Backlog == 0:
-		case cmd.IsSet("max-backlog") && max(*q.Backlog, f.estimate) > cmd.Int("max-backlog"):
+		case r.maxBacklog != nil && max(*q.Backlog, f.estimate) > *r.maxBacklog:
 			add("The backlog of %v exceeds -max-backlog.", f.backlog(q.Backlog))
 		case r.maxAge > 0 && q.Age == nil:
 			r.skip("-max-age for %s: the server does not report an age; use -max-backlog", q.Name)
@@ -221,7 +237,7 @@ func (r *statusReport) applyFlags(cmd *cli.Command) {
 	}
 	triage.Sort(all)
 	r.fleet.Attention = slices.DeleteFunc(all, func(a control.Attention) bool {
-		return slices.ContainsFunc(cmd.StringSlice("ignore"), func(name string) bool {
+		return slices.ContainsFunc(r.ignore, func(name string) bool {
 			return name != "" && (name == a.Queue || name == a.Name || name == string(a.Kind))
 		})
 	})

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -25,10 +24,10 @@ var severityHeadings = map[settle.Severity]string{
 	settle.SeverityInfo:    "INFO (may be intended)",
 }
 
-func (s *shell) printStatus(cmd *cli.Command, r *statusReport) error {
+func (s *shell) printStatus(r *statusReport) error {
 	items := []advice{}
 	for _, a := range r.fleet.Attention {
-		items = append(items, advice{a, "settle" + repeatedFlags(cmd) + repeatedControlFlags(cmd) + " " + r.nextStep(a)})
+		items = append(items, advice{a, "settle" + s.repeatedFlags() + s.repeatedControlFlags() + " " + r.nextStep(a)})
 	}
 	var rows []table.Row
 	values := []map[string]any{}
@@ -36,7 +35,7 @@ func (s *shell) printStatus(cmd *cli.Command, r *statusReport) error {
 		rows = append(rows, r.row(q))
 		values = append(values, r.value(q))
 	}
-	if cmd.Bool("json") {
+	if s.json {
 		return s.printJSON(map[string]any{"time": utc(r.fleet.Now), "attention": items, "queues": values, "unchecked": append([]string{}, r.unchecked...)})
 	}
 	for i, a := range items {

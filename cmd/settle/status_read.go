@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
@@ -17,11 +15,11 @@ import (
 
 // This file reads from -url what `settle status` can know without any worker.
 
-func (s *shell) readServer(ctx context.Context, cmd *cli.Command, r *statusReport) error {
-	if cmd.String("url") == "" {
+func (s *shell) readServer(ctx context.Context, r *statusReport) error {
+	if s.url == "" {
 		return nil
 	}
-	srv, err := s.open(cmd)
+	srv, err := s.open()
 	if err != nil {
 		return err
 	}
@@ -29,9 +27,9 @@ func (s *shell) readServer(ctx context.Context, cmd *cli.Command, r *statusRepor
 	ctx, cancel := context.WithTimeout(ctx, 4*requestTimeout)
 	defer cancel()
 	if t, isDatabase := srv.(*sqlBackend); isDatabase {
-		return s.readDatabase(ctx, cmd, t, r)
+		return s.readDatabase(ctx, t, r)
 	}
-	queues, err := readBroker(ctx, cmd, srv.(brokerServer), r.ctl)
+	queues, err := readBroker(ctx, srv.(brokerServer), r.ctl, s.args.values)
 	if err == nil && len(queues) == 0 && r.ctl == nil {
 		return errNoBrokerQueues
 	}
@@ -48,7 +46,7 @@ func (s *shell) readServer(ctx context.Context, cmd *cli.Command, r *statusRepor
 		r.skip("further queues: %v", err)
 	}
 	failure := brokerFailure(queues, err)
-	if r.ctl == nil || cmd.NArg() > 0 {
+	if r.ctl == nil || len(s.args.values) > 0 {
 		return failure
 	}
 	// The workers' reports need no access to the broker, so only -check fails in an outage.
@@ -97,8 +95,8 @@ func (r *statusReport) addDepth(name string, q control.Watched, d settle.Depth) 
 	r.sources[name] = control.Source{Place: q.Source.Place(), DeadLetter: q.DeadLetter}
 }
 
-func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBackend, r *statusReport) error {
-	found, err := s.findTables(ctx, cmd, t, r.skip)
+func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport) error {
+	found, err := s.findTables(ctx, uiTables{}, t, r.skip)
 	if err != nil {
 		return err
 	}
@@ -129,7 +127,7 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		}
 		r.facts.Attention = append(r.facts.Attention, stalled...)
 		for _, a := range stalled {
-			if name != queueTable(cmd) {
+			if name != s.queueTable() {
 				r.steps[a.Name] = "-table " + shellQuote(name) + " batches show " + shellQuote(a.Name)
 			}
 		}

@@ -166,7 +166,7 @@ func TestStatus_PrintsEvidenceAndFailureRate(t *testing.T) {
 	r.hideOldFigures()
 	var out strings.Builder
 	s := &shell{out: &out, errs: io.Discard}
-	require.NoError(t, s.printStatus(s.commands(), r))
+	require.NoError(t, s.printStatus(r))
 	assert.Regexp(t, `last error: timeout\n  message: 12\n  next step: .* jobs causes -type charge jobs/orders\n`, out.String())
 	assert.Regexp(t, `5 \(8s ago\).* 75%`, out.String())
 	assert.NotContains(t, out.String(), "4711")

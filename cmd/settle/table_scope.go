@@ -2,11 +2,8 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"os"
 	"strings"
-
-	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq/control"
@@ -16,23 +13,15 @@ import (
 // to Table.Schema and TablePrefix in app.Config.
 type tableScope struct{ schema, prefix string }
 
-func scopeOf(cmd *cli.Command) tableScope {
-	return tableScope{schema: cmd.String("schema"), prefix: cmd.String("table-prefix")}
-}
-
-// checkScope validates -schema and -table-prefix before any command runs.
-func checkScope(ctx context.Context, cmd *cli.Command) (context.Context, error) {
-	scope := scopeOf(cmd)
-	if err := misplacedURL(scope.schema, scope.prefix); err != nil {
-		return ctx, err
+// check validates -schema and -table-prefix.
+func (s tableScope) check() error {
+	if err := tableprefix.Check(s.prefix); err != nil {
+		return usageErrorf("-table-prefix %w; write a prefix such as billing_, or use -schema", err)
 	}
-	if err := tableprefix.Check(scope.prefix); err != nil {
-		return ctx, usageErrorf("-table-prefix %w; write a prefix such as billing_, or use -schema", err)
+	if strings.Contains(s.schema, ".") {
+		return usageErrorf("-schema %q has a dot; write only the schema, and name the table with -table", s.schema)
 	}
-	if strings.Contains(scope.schema, ".") {
-		return ctx, usageErrorf("-schema %q has a dot; write only the schema, and name the table with -table", scope.schema)
-	}
-	return ctx, nil
+	return nil
 }
 
 // qualify adds the schema to a table name that has none.
@@ -53,23 +42,22 @@ func (s tableScope) apply(name, defaultName string) string {
 }
 
 // queueTable returns the actual name of the table in -table.
-func queueTable(cmd *cli.Command) string {
-	return scopeOf(cmd).apply(cmd.String("table"), defaultTable)
+func (g target) queueTable() string {
+	return g.scope.apply(g.table, defaultTable)
 }
 
 // controlTable returns the actual name of the table in -control-table.
-func controlTable(cmd *cli.Command) string {
-	return scopeOf(cmd).apply(cmd.String("control-table"), control.DefaultTable)
+func (g target) controlTable() string {
+	return g.scope.apply(g.control, control.DefaultTable)
 }
 
-// repeatedScopeFlags is like [repeatedFlags], for -schema and -table-prefix.
-func repeatedScopeFlags(cmd *cli.Command) (flags string) {
-	scope := scopeOf(cmd)
-	if scope.schema != os.Getenv("SETTLE_SCHEMA") {
-		flags = " -schema " + shellQuote(scope.schema)
+// repeatedFlags is like [target.repeatedFlags], for -schema and -table-prefix.
+func (s tableScope) repeatedFlags() (flags string) {
+	if s.schema != os.Getenv("SETTLE_SCHEMA") {
+		flags = " -schema " + shellQuote(s.schema)
 	}
-	if scope.prefix != os.Getenv("SETTLE_TABLE_PREFIX") {
-		flags += " -table-prefix " + shellQuote(scope.prefix)
+	if s.prefix != os.Getenv("SETTLE_TABLE_PREFIX") {
+		flags += " -table-prefix " + shellQuote(s.prefix)
 	}
 	return flags
 }

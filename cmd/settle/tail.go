@@ -22,15 +22,15 @@ const (
 // tail is `settle tail`. It prints the newest messages of a queue, or the next ones if the broker
 // cannot show the newest.
 func (s *shell) tail(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.queueArguments(ctx, cmd, "QUEUE")
+	args, err := s.queueArguments(ctx, "QUEUE")
 	if err != nil {
 		return err
 	}
-	limit := cmd.Int("limit")
+	limit, follows, allowLoss := cmd.Int("limit"), cmd.Bool("follow"), cmd.Bool("allow-loss")
 	if limit < 1 {
 		return usageErrorf("invalid -limit %d; it must be at least 1", limit)
 	}
-	srv, err := s.open(cmd)
+	srv, err := s.open()
 	if err != nil {
 		return err
 	}
@@ -39,36 +39,36 @@ func (s *shell) tail(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	queue := &checkedQueue{Queue: messages, allowLive: true, allowLoss: cmd.Bool("allow-loss")}
+	queue := &checkedQueue{Queue: messages, allowLive: true, allowLoss: allowLoss}
 	last, err := collect(ctx, queue, deadletter.Query{Newest: true, Limit: limit, Preview: tailPreview})
 	switch unsupported := errors.Is(err, errors.ErrUnsupported); {
-	case unsupported && cmd.Bool("follow"):
+	case unsupported && follows:
 		return usageErrorf("%w; remove -follow to see the next messages", err)
 	case unsupported:
-		return s.head(ctx, cmd, queue, limit)
+		return s.head(ctx, queue, limit)
 	case err == nil && len(last) == 0:
-		err = s.checkName(ctx, cmd, srv, args[0], warnUnknown)
+		err = s.checkName(ctx, srv, args[0], warnUnknown)
 	}
 	switch {
 	case err != nil:
 		return err
-	case cmd.Bool("follow"):
-		return s.follow(ctx, cmd, queue, limit)
+	case follows:
+		return s.follow(ctx, queue, limit)
 	}
 	slices.Reverse(last)
-	return s.printMessages(ctx, cmd, queue, last)
+	return s.printMessages(ctx, queue, last)
 }
 
 // head prints the next messages of a broker that cannot show the last ones.
-func (s *shell) head(ctx context.Context, cmd *cli.Command, queue deadletter.Queue, limit int) (err error) {
+func (s *shell) head(ctx context.Context, queue deadletter.Queue, limit int) (err error) {
 	var n int
-	if cmd.Bool("json") {
+	if s.json {
 		n, err = s.export(ctx, queue, deadletter.Query{Limit: limit}, liveLetterOf)
 	} else {
 		var next []*deadletter.Letter
 		if next, err = collect(ctx, queue, deadletter.Query{Limit: limit, Preview: previewBytes}); err == nil {
 			n = len(next)
-			err = s.printMessages(ctx, cmd, queue, next)
+			err = s.printMessages(ctx, queue, next)
 		}
 	}
 	if n > 0 {
@@ -88,7 +88,7 @@ func collect(ctx context.Context, queue deadletter.Queue, query deadletter.Query
 
 // follow prints the newest messages and then polls for new ones until ctx ends. It misses messages
 // that are published and consumed between two polls.
-func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Queue, limit int) error {
+func (s *shell) follow(ctx context.Context, queue deadletter.Queue, limit int) error {
 	var seen map[string]bool
 	known := func(l *deadletter.Letter) bool { return seen[l.ID] }
 	for {
@@ -110,7 +110,7 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 			}
 		}
 		slices.Reverse(fresh)
-		if err := s.printMessages(ctx, cmd, queue, fresh); err != nil && ctx.Err() == nil {
+		if err := s.printMessages(ctx, queue, fresh); err != nil && ctx.Err() == nil {
 			return err
 		}
 		seen = make(map[string]bool, len(last))
@@ -124,8 +124,8 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 }
 
 // printMessages prints live messages that were listed with previews.
-func (s *shell) printMessages(ctx context.Context, cmd *cli.Command, queue deadletter.Queue, messages []*deadletter.Letter) error {
-	if cmd.Bool("json") {
+func (s *shell) printMessages(ctx context.Context, queue deadletter.Queue, messages []*deadletter.Letter) error {
+	if s.json {
 		return s.exportListed(ctx, queue, messages, liveLetterOf)
 	}
 	var rows []table.Row

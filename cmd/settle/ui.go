@@ -29,24 +29,25 @@ const uiGrace = 2 * time.Second
 
 // ui is `settle ui`. The UI has no login, so it is served only to this machine.
 func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
-	if err := checkBrokerArguments(cmd); err != nil {
+	if err := s.checkBrokerArguments(); err != nil {
 		return err
 	}
+	with := uiTables{outboxes: cmd.StringSlice("outbox"), schedules: cmd.StringSlice("schedules"), readOnly: cmd.Bool("read-only")}
 	address, err := loopbackAddress(cmd.String("listen"))
 	if err != nil {
 		return err
 	}
-	srv, err := s.open(cmd)
+	srv, err := s.open()
 	if err != nil {
 		return err
 	}
 	defer srv.close()
-	ctl, end, err := optionalControl(cmd)
+	ctl, end, err := s.optionalControl()
 	if err != nil {
 		return err
 	}
 	defer end()
-	o, err := s.uiOptions(ctx, cmd, srv, ctl)
+	o, err := s.uiOptions(ctx, with, srv, ctl)
 	if err != nil {
 		return err
 	}
@@ -56,7 +57,7 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	defer stop()
 	var watch brokerWatch
 	if b, ok := srv.(brokerServer); ok {
-		queues, err := readBroker(ctx, cmd, b, o.Control)
+		queues, err := readBroker(ctx, b, o.Control, s.args.values)
 		failure := brokerFailure(queues, err)
 		if o.Control == nil && (failure != nil || len(queues) == 0) || errors.As(failure, new(*usageError)) {
 			return cmp.Or(failure, errNoBrokerQueues)
@@ -66,7 +67,7 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 		o.shown = append(o.shown, count(len(queues), "broker queue", "broker queues"))
 		background.Go(func() {
 			for ctxtime.Sleep(running, rediscoverAge) {
-				watch.set(readBroker(running, cmd, b, o.Control))
+				watch.set(readBroker(running, b, o.Control, s.args.values))
 			}
 		})
 	}
@@ -77,7 +78,7 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	server := &http.Server{Handler: localOnly(settleui.NewStandalone(o.Options)), ReadHeaderTimeout: requestTimeout}
 	s.note("showing %s; press Ctrl-C to stop", strings.Join(o.shown, ", "))
 	link := "http://" + listener.Addr().String() + "/"
-	if cmd.Bool("json") {
+	if s.json {
 		_ = s.printJSON(map[string]any{"url": link, "read_only": o.ReadOnly})
 	} else {
 		fmt.Fprintln(s.out, link)
@@ -107,6 +108,12 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	return nil
 }
 
+// uiTables are the flags that add tables to those that are found, and -read-only.
+type uiTables struct {
+	outboxes, schedules []string
+	readOnly            bool
+}
+
 // uiContent is what the UI shows.
 type uiContent struct {
 	settleui.Options
@@ -119,7 +126,7 @@ type uiContent struct {
 var errNoTables = usageErrorf("no queue table, outbox, schedule table or control table found; check -table-prefix and -schema, or name a table with -table or -control-table, or for settle ui with -outbox or -schedules")
 
 // uiOptions finds the tables to show. ctl may be nil for a broker.
-func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl *control.Control) (o uiContent, err error) {
+func (s *shell) uiOptions(ctx context.Context, with uiTables, srv server, ctl *control.Control) (o uiContent, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var skipped error
@@ -129,7 +136,7 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 	}
 	t, isDatabase := srv.(*sqlBackend)
 	if isDatabase {
-		o, err = s.findTables(ctx, cmd, t, skip)
+		o, err = s.findTables(ctx, with, t, skip)
 		if err != nil {
 			return o, err
 		}
@@ -138,7 +145,7 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 		} else if err := o.unread.err(); err != nil {
 			s.note("warning: %v", err)
 		}
-	} else if cmd.IsSet("outbox") || cmd.IsSet("schedules") {
+	} else if len(with.outboxes)+len(with.schedules) > 0 {
 		return o, usageErrorf("-outbox and -schedules need a database in -url")
 	}
 	for _, name := range slices.Sorted(maps.Keys(o.backends)) {
@@ -148,7 +155,7 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 		o.Sources = func(context.Context) ([]control.Watched, error) { return nil, skipped }
 	}
 	o.Title = "settle"
-	o.ReadOnly = cmd.Bool("read-only")
+	o.ReadOnly = with.readOnly
 	o.Logger = slog.New(slog.NewTextHandler(s.errs, nil))
 	if ctl == nil {
 		return o, nil
@@ -156,8 +163,8 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 	switch _, err := ctl.Queues(ctx); {
 	case err == nil:
 		o.Control = ctl
-		o.shown = append(o.shown, fmt.Sprintf("control table %q", controlTable(cmd)))
-	case !errors.Is(err, control.ErrNoTable) || cmd.IsSet("control-table") || cmd.IsSet("control-url"):
+		o.shown = append(o.shown, fmt.Sprintf("control table %q", s.controlTable()))
+	case !errors.Is(err, control.ErrNoTable) || s.namesControl || s.controlURL != "":
 		s.note("warning: pauses and limits are not shown: %v", err)
 	}
 	if isDatabase && len(o.shown) == 0 {
@@ -167,32 +174,32 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 }
 
 // findTables finds the queue tables, outboxes and schedule tables. It calls skip for an unreadable table.
-func (s *shell) findTables(ctx context.Context, cmd *cli.Command, t *sqlBackend, skip func(format string, args ...any)) (o uiContent, err error) {
+func (s *shell) findTables(ctx context.Context, with uiTables, t *sqlBackend, skip func(format string, args ...any)) (o uiContent, err error) {
 	o.backends = make(map[string]*sqlBackend)
-	if err := misplacedURL(slices.Concat(cmd.StringSlice("outbox"), cmd.StringSlice("schedules"))...); err != nil {
+	if err := misplacedURL(slices.Concat(with.outboxes, with.schedules)...); err != nil {
 		return o, err
 	}
 	found, err := t.discover(ctx)
 	if err != nil {
 		return o, err
 	}
-	named := cmd.IsSet("table") || cmd.IsSet("column")
+	named := s.namesTable || len(s.columns) > 0
 	if named {
-		found.queues = []string{queueTable(cmd)}
+		found.queues = []string{s.queueTable()}
 	}
 	o.controls = found.controls
-	o.unread = findUnreadServices(cmd, found)
+	o.unread = findUnreadServices(s.controlTable(), found)
 	for _, name := range found.queues {
 		table, err := namedTable(name, t.columnNames)
 		if err != nil {
 			return o, err
 		}
 		one := &sqlBackend{db: t.db, table: table, columnNames: t.columnNames}
-		if cmd.Bool("read-only") {
+		if with.readOnly {
 			one.warn = s.note
 		}
 		b, err := one.browser(ctx)
-		if !cmd.Bool("read-only") {
+		if !with.readOnly {
 			err = cmp.Or(err, one.roleErr)
 		}
 		if err == nil {
@@ -209,11 +216,11 @@ func (s *shell) findTables(ctx context.Context, cmd *cli.Command, t *sqlBackend,
 			skip("table %q is not shown: %v", name, err)
 		}
 	}
-	for _, name := range sortedSet(found.outboxes, cmd.StringSlice("outbox")) {
+	for _, name := range sortedSet(found.outboxes, with.outboxes) {
 		o.Outboxes = append(o.Outboxes, t.outbox(name))
 		o.shown = append(o.shown, fmt.Sprintf("outbox %q", name))
 	}
-	for _, name := range sortedSet(found.schedules, cmd.StringSlice("schedules")) {
+	for _, name := range sortedSet(found.schedules, with.schedules) {
 		o.Schedulers = append(o.Schedulers, t.scheduler(name))
 		o.shown = append(o.shown, fmt.Sprintf("schedule table %q", name))
 	}

@@ -16,18 +16,18 @@ import (
 const noReports = "no process has reported; only those that use app.New or Runtime.Control do"
 
 // workers is `settle workers`.
-func (s *shell) workers(ctx context.Context, cmd *cli.Command) error {
-	if cmd.NArg() > 0 {
-		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; the command shows all queues", cmd.Args().First()))
+func (s *shell) workers(ctx context.Context, _ *cli.Command) error {
+	if err := s.args.none("the command shows all queues"); err != nil {
+		return err
 	}
-	return withControl(ctx, cmd, func(ctx context.Context, ctl *control.Control, _ []control.Queue) error {
+	return s.withControl(ctx, func(ctx context.Context, ctl *control.Control, _ []control.Queue) error {
 		f, err := ctl.Fleet(ctx, control.FleetOptions{})
 		if err != nil {
 			return err
 		}
 		var rows []table.Row
 		for _, w := range f.Workers {
-			if cmd.Bool("json") {
+			if s.json {
 				err = cmp.Or(err, s.printJSON(w))
 				continue
 			}
