@@ -95,8 +95,7 @@ func onTable(t *testing.T, url string, test func(*testing.T, []string, string, s
 	q := engine.NewQueue(db, sqlq.Standard(table, "orders"))
 	require.NoError(t, q.CreateTable(t.Context()))
 	defer func() {
-		down := mustCall(t, "-url", url, "-table", table, "init", "-down")
-		_, err := db.DB.Exec(t.Context(), strings.TrimSuffix(down, ";\n"))
+		_, err := db.DB.Exec(t.Context(), "DROP TABLE "+table)
 		assert.NoError(t, err)
 	}()
 	test(t, []string{"-url", url, "-table", table}, "orders", q)
