@@ -56,6 +56,7 @@ func TestPublish_InvalidInputQueuesNothing(t *testing.T) {
 	}{
 		{"[\n  {\"a\": 1}\n]\n", nil, "line 1: input looks like a JSON array, not one message per line; use -format json"},
 		{strings.Repeat("{\"a\":1}\n", 3*batchMessages) + `{"a":`, nil, "line 601: invalid JSON"},
+		{"```json\n{\"a\":1}\n{\"a\":2}\n```\n", nil, "line 1: not a JSON object, although line 2 is one"},
 		{`{"to":"ann@example.com"}`, messages, `line 1: invalid JSON message: missing "body"; remove -messages`},
 		{`{"body":null}`, messages, `missing "body"`},
 		{"{\"body\":\"x\"}\n{\"body\":\"x\",\"ttl\":5}", messages, `line 2: invalid JSON message: unknown field "ttl"`},

@@ -2,7 +2,9 @@ package records
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
+	"fmt"
 	"regexp"
 )
 
@@ -65,53 +67,62 @@ func checkJSONLine(line []byte, number int) *Error {
 // "{name}" are plain text.
 var startsJSON = regexp.MustCompile(`^\s*(\{\s*(["“]|$)|\[\s*(\{|"|\[\s*[-"{\[\d]|$|[-\d.,\s]+$))`)
 
-// lineKinds counts the lines of format Auto, to find input that is not what it seems.
+// startsObjects matches the start of a JSON array of objects.
+var startsObjects = regexp.MustCompile(`^\s*\[\s*\{`)
+
+// lineKinds checks the lines of format Auto, to find input that is not what it seems. Each field but
+// lines is the number of the first line of its kind, or 0.
 type lineKinds struct {
-	lines        int
-	objects      int // lines that are a JSON object
-	plain        int // lines that are not JSON
-	firstPlain   int // the number of the first such line
-	arrayLine    int // the number of the last line that is a JSON array
-	startsObject bool
+	lines         int
+	object, other int // a JSON object, and anything else
+	plain         int // not JSON
+	array         int
+	objects       int // an array of objects
 }
 
 func (k *lineKinds) add(line []byte, number int) error {
 	k.lines++
+	trimmed := bytes.TrimSpace(line)
+	isJSON := json.Valid(line)
 	switch {
 	case bytes.IndexByte(line, 0) >= 0:
 		return &Error{number, "NUL byte in text: the input is binary or mixes encodings", "save the file as UTF-8, or use " + useLines}
-	case json.Valid(line):
-		switch bytes.TrimSpace(line)[0] {
-		case '{':
-			k.objects++
-			k.startsObject = k.startsObject || k.lines == 1
-		case '[':
-			k.arrayLine = number
-		default:
-			return nil
-		}
-		if err := checkUTF8(line, number); err != nil {
-			return err
-		}
-	case startsJSON.Match(bytes.TrimSpace(line)):
+	case !isJSON && startsJSON.Match(trimmed):
 		err := checkJSONLine(line, number)
 		err.Fix += ", or use " + useLines
 		return err
-	default:
-		if k.plain++; k.plain == 1 {
-			k.firstPlain = number
+	case !isJSON:
+		k.plain = cmp.Or(k.plain, number)
+	case trimmed[0] == '{' || trimmed[0] == '[':
+		if err := checkUTF8(line, number); err != nil {
+			return err
 		}
+	}
+	if isJSON && trimmed[0] == '{' {
+		k.object = cmp.Or(k.object, number)
+	} else {
+		k.other = cmp.Or(k.other, number)
+	}
+	if isJSON && trimmed[0] == '[' {
+		k.array = cmp.Or(k.array, number)
+	}
+	if isJSON && startsObjects.Match(line) {
+		k.objects = cmp.Or(k.objects, number)
+	}
+	const fix = "correct or remove the line, or use " + useLines
+	switch {
+	case k.object > 0 && k.other > 0:
+		return &Error{k.other, fmt.Sprintf("not a JSON object, although line %d is one", k.object), fix}
+	case k.objects > 0 && k.plain > 0:
+		return &Error{k.plain, fmt.Sprintf("not JSON, although line %d is an array of JSON objects", k.objects), fix}
 	}
 	return nil
 }
 
 // ambiguity returns an error if the input as a whole has two plausible readings.
 func (k *lineKinds) ambiguity() error {
-	switch {
-	case k.lines == 1 && k.arrayLine > 0:
-		return &Error{k.arrayLine, "input is a single JSON array", "use -format json for one message per element, or -format jsonl for one message"}
-	case k.plain > 0 && (k.objects > k.plain || k.objects == k.plain && k.startsObject):
-		return &Error{k.firstPlain, "not JSON, although other lines are JSON objects", "correct or remove the line, or use " + useLines}
+	if k.lines == 1 && k.array > 0 {
+		return &Error{k.array, "input is a single JSON array", "use -format json for one message per element, or -format jsonl for one message"}
 	}
 	return nil
 }

@@ -18,7 +18,8 @@ const MaxSize = 256 << 20
 type Format string
 
 const (
-	// Auto reads one record per line, and rejects input that looks like broken or multi-line JSON.
+	// Auto reads one record per line. Either every line is a JSON object or none is. It also rejects
+	// input that looks like broken or multi-line JSON.
 	Auto Format = "auto"
 	// Lines reads one record per line, whatever the line contains.
 	Lines Format = "lines"
@@ -30,7 +31,7 @@ const (
 )
 
 // Usage describes the -format flag.
-const Usage = "input `FORMAT`: lines (any text), jsonl (one JSON value per line), json (an array, or pretty-printed values), or auto (lines, unless they look like broken JSON)"
+const Usage = "input `FORMAT`: lines (any text), jsonl (one JSON value per line), json (an array, or pretty-printed values), or auto (lines; all are JSON objects, or none is)"
 
 // Options configures Read.
 type Options struct {

@@ -72,7 +72,7 @@ func TestRead_EncodingsAndLineEndings(t *testing.T) {
 }
 
 func TestRead_PlainLinesAreUnchanged(t *testing.T) {
-	want := []string{"  indented ", "[INFO] started", "[2026-01-02 03:04] x", "{name}", "{'a': 1}", `{"a":1}`, "a,b,c", "caf\xe9", `"open`, "7", "[1,2]"}
+	want := []string{"  indented ", "[INFO] started", "[2026-01-02 03:04] x", "{name}", "{'a': 1}", "a,b,c", "caf\xe9", `"open`, "7", "[1,2]"}
 	for _, format := range []Format{Auto, Lines} {
 		bodies, _, err := collect(strings.NewReader(strings.Join(want, "\n")), Options{Format: format})
 		require.NoError(t, err)
@@ -118,8 +118,14 @@ func TestRead_NamesCauseAndLine(t *testing.T) {
 		{"{\"a\":1},\n{\"a\":2}", Options{}, 1, "invalid JSON"},
 		{`{"a":1}{"a":2}`, Options{}, 1, "-format json"},
 		{"\u00a0{\"a\":1}", Options{}, 1, "invalid JSON"},
-		{"# orders\n{\"a\":1}\n{\"a\":2}", Options{}, 1, "not JSON"},
-		{"{\"a\":1}\n(1 row)", Options{}, 2, "not JSON"},
+		{"# orders\n{\"a\":1}\n{\"a\":2}", Options{}, 1, "not a JSON object, although line 2 is one"},
+		{"{\"a\":1}\n(1 row)", Options{}, 2, "not a JSON object"},
+		{"```json\n{\"a\":1}\n{\"a\":2}\n```", Options{}, 1, "not a JSON object"},
+		{"```json\n[{\"a\":1},{\"a\":2}]\n```", Options{}, 1, "line 2 is an array of JSON objects"},
+		{"one\ntwo\nthree\n{}", Options{}, 1, "line 4 is one"},
+		{"{}\n{}\n2", Options{}, 3, "not a JSON object"},
+		{"null\n{}", Options{}, 1, "not a JSON object"},
+		{"{}\n[1]", Options{}, 2, "not a JSON object"},
 		{"{}\n{\"a\":\"caf\xe9\"}", Options{}, 2, "UTF-8"},
 		{"[\n\"caf\xe9\"]", Options{Format: JSON}, 2, "UTF-8"},
 		{"one\n" + inUTF16(binary.LittleEndian, "two\n"), Options{}, 2, "NUL"},
