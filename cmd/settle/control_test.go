@@ -63,7 +63,7 @@ func TestControl_PausesAndLimitsByTheUsualNames(t *testing.T) {
 	assert.True(t, state("jobs/new").Paused)
 
 	mustCall(t, "limits", "set", "-by", "header:tenant", "-concurrency", "2", "-rate", "0.5", "orders")
-	mustCall(t, "limits", "set", "-by", "header:tenant", "-key", "acme", "-concurrency", "9", "orders")
+	mustCall(t, "limits", "set", "-by", "header:tenant", "-key", "acme", "-concurrency", "9", "-rate", "none", "orders")
 	mustCall(t, "limits", "remove", "-by", "header:tenant", "orders")
 	for args, code := range map[string]int{
 		"limits remove orders":                            exitNotFound,

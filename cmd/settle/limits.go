@@ -4,14 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/limitinput"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -26,9 +25,9 @@ func (s *shell) limitsCommand() *cli.Command {
 	return s.command("limits", "show and change the concurrency and rate limits that all processes share", "", s.limitsList, nil,
 		s.command("list", "print pauses, limits and their current use", "[QUEUE]", s.limitsList, nil),
 		s.command("set", "add a limit, or replace the one with the same -by and -key", "QUEUE", s.limitsSet, limitFlags(
-			&cli.IntFlag{Name: "concurrency", HideDefault: true, Usage: "run at most `N` handlers at the same time; 0 means no limit"},
-			&cli.FloatFlag{Name: "rate", HideDefault: true, Usage: "start at most `N` messages per second, such as 0.5; 0 means no limit"},
-			&cli.IntFlag{Name: "burst", HideDefault: true, Usage: "with -rate: let `N` messages start together after an idle period"})),
+			&cli.StringFlag{Name: "concurrency", Usage: "run at most `N` handlers at the same time; none lifts this limit"},
+			&cli.StringFlag{Name: "rate", Usage: "start at most `N` messages per second, such as 0.5; none lifts this limit"},
+			&cli.StringFlag{Name: "burst", Usage: "with -rate: let `N` messages start together after an idle period; none sets the default"})),
 		s.command("remove", "remove a limit", "QUEUE", s.limitsRemove, limitFlags()))
 }
 
@@ -55,24 +54,36 @@ func sameLimit(l control.Limit) func(control.Limit) bool {
 	return func(other control.Limit) bool { return other.By == l.By && other.Key == l.Key }
 }
 
+// newLimitOf returns the limit that the flags of `settle limits set` describe, and its amounts as typed.
+func newLimitOf(cmd *cli.Command) (control.Limit, limitinput.Amounts, error) {
+	amounts := limitinput.Amounts{Concurrency: cmd.String("concurrency"), Rate: cmd.String("rate"), Burst: cmd.String("burst")}
+	l, err := limitOf(cmd)
+	l, invalid := amounts.Parse(l)
+	isEmpty := func(flag string) bool { return cmd.IsSet(flag) && cmd.String(flag) == "" } // an unset shell variable
+	switch {
+	case err != nil:
+	case invalid != nil:
+		err = usageErrorf("-%w", invalid)
+	case slices.ContainsFunc([]string{"concurrency", "rate", "burst"}, isEmpty):
+		err = usageErrorf("-concurrency, -rate and -burst must not be empty; write a positive number or none")
+	case l.Concurrency == 0 && l.Rate == 0 && (l.Key == "" || amounts.Concurrency+amounts.Rate == ""):
+		err = usageErrorf("set -concurrency, -rate or both to a positive number; to stop the queue use settle pause, and to lift a limit settle limits remove")
+	case l.Burst > 0 && l.Rate == 0:
+		err = usageErrorf("-burst needs -rate")
+	}
+	return l, amounts, err
+}
+
 // limitsSet is `settle limits set`.
 func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
-	l, err := limitOf(cmd)
-	l.Concurrency = cmd.Int("concurrency")
-	l.Rate = cmd.Float("rate")
-	l.Burst = cmd.Int("burst")
-	switch unlimited := l.Concurrency == 0 && l.Rate == 0; {
-	case err != nil:
+	l, amounts, err := newLimitOf(cmd)
+	if err != nil {
 		return err
-	case l.Concurrency < 0 || l.Burst < 0 || l.Rate < 0 || math.IsNaN(l.Rate) || math.IsInf(l.Rate, 0):
-		return usageErrorf("-concurrency, -rate and -burst must be positive numbers")
-	case unlimited && (l.Key == "" || !cmd.IsSet("concurrency") && !cmd.IsSet("rate")):
-		return usageErrorf("set -concurrency, -rate or both to a positive number; to stop the queue use settle pause, and to lift a limit settle limits remove")
-	case l.Burst > 0 && l.Rate == 0:
-		return usageErrorf("-burst needs -rate")
 	}
 	return s.withQueue(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
-		s.warnOfNoLimit(cmd, l, replacedLimit(q.Limits, l))
+		if err := lossError(amounts.Losses(l, q.Limits)); err != nil {
+			return err
+		}
 		done := "limit set: " + l.String()
 		if i := slices.IndexFunc(q.Limits, sameLimit(l)); i >= 0 {
 			done += fmt.Sprintf(" (was %s)", q.Limits[i])
@@ -84,44 +95,16 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 	})
 }
 
-// replacedLimit returns the limit that has so far applied in the scope of l: the same one, or else the
-// general limit of its field. It returns the zero Limit if there is neither.
-func replacedLimit(all []control.Limit, l control.Limit) control.Limit {
-	for _, scope := range []control.Limit{l, {By: l.By}} {
-		if i := slices.IndexFunc(all, sameLimit(scope)); i >= 0 {
-			return all[i]
-		}
+// lossError rejects a limit that omits amounts of the one that it replaces.
+func lossError(losses []limitinput.Loss, replaced control.Limit) error {
+	if len(losses) == 0 {
+		return nil
 	}
-	return control.Limit{}
-}
-
-// warnOfNoLimit warns if l leaves the concurrency or the rate unlimited, and the operator may not expect
-// that: the flag is 0, or it is omitted although the replaced limit has a value.
-func (s *shell) warnOfNoLimit(cmd *cli.Command, l, replaced control.Limit) {
-	var gaveZero bool
-	for _, f := range []struct {
-		name, unit string
-		value, was float64
-	}{
-		{"concurrency", "", float64(l.Concurrency), float64(replaced.Concurrency)},
-		{"rate", "/s", l.Rate, replaced.Rate},
-	} {
-		switch {
-		case f.value > 0:
-		case cmd.IsSet(f.name):
-			gaveZero = true
-			s.note("warning: -%s 0 means no %[1]s limit; it does not stop any job", f.name)
-		case f.was > 0:
-			was := strconv.FormatFloat(f.was, 'f', -1, 64)
-			s.note("warning: without -%s, the %[1]s limit of %s%s no longer applies; add -%[1]s %[2]s to keep it", f.name, was, f.unit)
-		}
+	var fixes []string
+	for _, lost := range losses {
+		fixes = append(fixes, fmt.Sprintf("add -%s %s to keep it, or -%[1]s none to lift it", lost.Name, lost.Value))
 	}
-	switch {
-	case gaveZero && l.Key != "":
-		s.note("to hold back the jobs of %q, use -concurrency 1 -rate 0.0000001", l.Key)
-	case gaveZero:
-		s.note("to stop the queue, use settle pause")
-	}
+	return usageErrorf("nothing was changed: an omitted flag has a value in the limit that applies now (%s); %s", replaced, strings.Join(fixes, "; "))
 }
 
 // limitsRemove is `settle limits remove`.
@@ -183,7 +166,7 @@ func limitRows(q control.Queue) (rows []table.Row) {
 		note = "no consumer has used this name"
 	}
 	add := func(l control.Limit, key string, use *control.Usage) {
-		row := table.Row{line(q.Name, wide), pauseText(q), line(cmp.Or(string(l.By), "queue"), narrow), key, cmp.Or(nonZero(l.Concurrency), "-"), "-", nonZero(l.Burst), "", "", note}
+		row := table.Row{shownName(q.Name), pauseText(q), shownName(cmp.Or(string(l.By), "queue")), key, cmp.Or(nonZero(l.Concurrency), "-"), "-", nonZero(l.Burst), "", "", note}
 		if l.Rate > 0 {
 			row[5] = fmt.Sprintf("%g/s", l.Rate)
 		}
@@ -205,18 +188,18 @@ func limitRows(q control.Queue) (rows []table.Row) {
 			if i := slices.IndexFunc(q.Usage, func(u control.Usage) bool { return u.By == l.By && u.Key == l.Key }); i >= 0 {
 				use = &q.Usage[i]
 			}
-			add(l, line(l.Key, narrow), use)
+			add(l, shownName(l.Key), use)
 			continue
 		}
 		add(l, "(each)", nil)
 		for _, u := range q.Usage {
 			if u.By == l.By && !slices.ContainsFunc(q.Limits, sameLimit(control.Limit{By: u.By, Key: u.Key})) {
-				add(l, line(u.Key, narrow), &u)
+				add(l, shownName(u.Key), &u)
 			}
 		}
 	}
 	if len(rows) == 0 {
-		return []table.Row{{line(q.Name, wide), pauseText(q), "", "", "", "", "", "", "", cmp.Or(note, "no limits")}}
+		return []table.Row{{shownName(q.Name), pauseText(q), "", "", "", "", "", "", "", cmp.Or(note, "no limits")}}
 	}
 	return rows
 }

@@ -36,41 +36,45 @@ func useTemporaryDatabase(t *testing.T) {
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
 }
 
-func TestLimitsSet_WarnsWhenItLeavesNoLimit(t *testing.T) {
+func TestLimitsSet_LiftsOnlyWhatIsNone(t *testing.T) {
 	const (
-		acme          = "-by key -key acme "
-		zeroWorkers   = "-concurrency 0 means no concurrency limit"
-		zeroRate      = "-rate 0 means no rate limit"
-		liftsWorkers  = "without -concurrency, the concurrency limit of 2 no longer applies"
-		liftsRate     = "without -rate, the rate limit of 5/s no longer applies"
-		suggestsPause = "settle pause"
-		suggestsHold  = "-concurrency 1 -rate 0.0000001"
+		acme        = "-by key -key acme "
+		keepWorkers = "add -concurrency 2 to keep it, or -concurrency none to lift it"
+		keepRate    = "add -rate 5 to keep it, or -rate none to lift it"
 	)
 	forAcme := func(concurrency int, rate float64) control.Limit {
 		return control.Limit{By: control.ByKey, Key: "acme", Concurrency: concurrency, Rate: rate}
 	}
 	general := []control.Limit{{By: control.ByKey, Concurrency: 2, Rate: 5}}
+	bursting := []control.Limit{{Concurrency: 2, Rate: 5, Burst: 9}}
 	useTemporaryDatabase(t)
 	ctl := newLimitsApp(t).Control
 	for _, c := range []struct {
 		before []control.Limit
 		flags  string
-		want   control.Limit
-		warns  []string // a part of each line
+		want   any // the limit, or a part of the error
 	}{
-		{general, acme + "-concurrency 0", forAcme(0, 0), []string{zeroWorkers, liftsRate, suggestsHold}},
-		{nil, acme + "-rate 0", forAcme(0, 0), []string{zeroRate, suggestsHold}},
-		{nil, acme + "-rate 1e-400", forAcme(0, 0), []string{zeroRate, suggestsHold}},
-		{nil, acme + "-concurrency 0 -rate 0 -json", forAcme(0, 0), []string{zeroWorkers, zeroRate, suggestsHold}},
-		{nil, acme + "-concurrency 0 -rate 3", forAcme(0, 3), []string{zeroWorkers, suggestsHold}},
-		{nil, "-concurrency 0 -rate 3", control.Limit{Rate: 3}, []string{zeroWorkers, suggestsPause}},
-		{nil, "-by type -concurrency 4 -rate 0", control.Limit{By: control.ByType, Concurrency: 4}, []string{zeroRate, suggestsPause}},
-		{general, acme + "-rate 3", forAcme(0, 3), []string{liftsWorkers}},
-		{general, "-by key -concurrency 1", control.Limit{By: control.ByKey, Concurrency: 1}, []string{liftsRate}},
-		{[]control.Limit{forAcme(2, 0)}, acme + "-rate 3", forAcme(0, 3), []string{liftsWorkers}},
-		{append(general, forAcme(0, 1)), acme + "-rate 3", forAcme(0, 3), nil},
-		{[]control.Limit{{Concurrency: 2}}, acme + "-rate 3", forAcme(0, 3), nil},
-		{general, acme + "-concurrency 1 -rate 3 -burst 0", forAcme(1, 3), nil},
+		{general, acme + "-concurrency 0", "-concurrency 0 is rejected"},
+		{nil, acme + "-rate 0", "-rate 0 is rejected"},
+		{nil, acme + "-rate 1e-400", "-rate 0 is rejected"},
+		{nil, "-concurrency 00 -rate 3", "pause it"},
+		{nil, "-rate 3 -burst 0", `-burst "0" is invalid`},
+		{nil, "-rate NaN", `-rate "NaN" is invalid`},
+		{nil, "-rate Inf", `-rate "Inf" is invalid`},
+		{nil, "-concurrency 1.5", `-concurrency "1.5" is invalid`},
+		{nil, "-concurrency= -rate 3", "must not be empty"},
+		{[]control.Limit{{Concurrency: 2}}, "-rate 5", keepWorkers},
+		{general, acme + "-rate 3", keepWorkers},
+		{general, acme + "-concurrency none", keepRate},
+		{general, "-by key -concurrency 1", keepRate},
+		{bursting, "-concurrency 2 -rate 3", "add -burst 9 to keep it, or -burst none"},
+		{general, "-by key -concurrency none -rate none", "settle limits remove"},
+		{general, acme + "-concurrency none -rate none", forAcme(0, 0)},
+		{general, acme + "-concurrency none -rate 3", forAcme(0, 3)},
+		{append(general, forAcme(0, 1)), acme + "-rate 3", forAcme(0, 3)},
+		{[]control.Limit{{Concurrency: 2}}, acme + "-rate 3", forAcme(0, 3)},
+		{bursting, "-concurrency 1 -rate none", control.Limit{Concurrency: 1}},
+		{bursting, "-concurrency 2 -rate 3 -burst none", control.Limit{Concurrency: 2, Rate: 3}},
 	} {
 		t.Run(c.flags, func(t *testing.T) {
 			source := new(settlemem.Broker).Queue(strings.ReplaceAll(t.Name(), "/", "."))
@@ -82,15 +86,16 @@ func TestLimitsSet_WarnsWhenItLeavesNoLimit(t *testing.T) {
 			args := strings.Fields("limits set " + c.flags + " " + queue)
 			dryRun := call(t, "", append(args, "-dry-run")...)
 			result := call(t, "", args...)
-			require.Zero(t, result.code, result.errs)
-			assert.NotContains(t, result.out, "warning")
 			assert.Equal(t, result.errs, dryRun.errs)
-			require.Equal(t, len(c.warns), strings.Count(result.errs, "\n"), result.errs)
-			for _, want := range c.warns {
-				assert.Contains(t, result.errs, want)
-			}
 			state, err := ctl.Queue(t.Context(), queue)
 			require.NoError(t, err)
+			if want, isRejected := c.want.(string); isRejected {
+				assert.Equal(t, exitUsage, result.code)
+				assert.Contains(t, result.errs, want)
+				assert.ElementsMatch(t, c.before, state.Limits)
+				return
+			}
+			assert.Empty(t, result.errs)
 			assert.Contains(t, state.Limits, c.want)
 		})
 	}
@@ -112,7 +117,7 @@ func TestLimitsSet_HoldsOneTenantBack(t *testing.T) {
 		options       []app.Option
 	}{
 		{name: "default"},
-		{name: "fair with a general limit", general: "-concurrency 2 -rate 100", options: []app.Option{app.FairBy(control.ByKey)}},
+		{name: "fair with a general limit", general: "-concurrency 2 -rate 100 -burst 50", options: []app.Option{app.FairBy(control.ByKey)}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			useTemporaryDatabase(t)
@@ -159,7 +164,7 @@ func TestLimitsSet_HoldsOneTenantBack(t *testing.T) {
 				enqueue("acme")
 				require.EqualValues(t, backlog, done["acme"].Swap(0))
 
-				limits("set -by key -key acme -concurrency 1 -rate 0.0000001")
+				limits("set -by key -key acme -concurrency 1 -rate 0.0000001 -burst none")
 				enqueue("acme", "other")
 				assert.EqualValues(t, backlog, done["other"].Load())
 				stop()
