@@ -113,7 +113,7 @@ func (s *shell) batchesList(ctx context.Context, bs *batch.Batches, r batchReque
 		s.note("no matching batches")
 	}
 	if next != "" {
-		s.note("\nfor the next page, add -after %s", next)
+		s.note("\nfor the next page, add -after %s", shellQuote(next))
 	}
 	return err
 }

@@ -52,7 +52,7 @@ func (s *shell) batchesShow(ctx context.Context, bs *batch.Batches, r batchReque
 		s.printMembers("pending job", pending)
 	}
 	if morePending != "" {
-		s.note("\nfor all pending members, run: settle%s batches members -state pending %s", s.repeatedFlags(), st.ID)
+		s.note("\nfor all pending members, run: settle%s batches members -state pending%s", s.repeatedFlags(), operands(st.ID))
 	}
 	if len(failed) > 0 {
 		fmt.Fprintln(s.out)
@@ -65,7 +65,7 @@ func (s *shell) batchesShow(ctx context.Context, bs *batch.Batches, r batchReque
 		s.note("\nfor more failed members, add -after %s", shellQuote(next))
 	}
 	if st.State == batch.Open {
-		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or you run: settle%s batches close %s", s.repeatedFlags(), st.ID)
+		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or you run: settle%s batches close%s", s.repeatedFlags(), operands(st.ID))
 	} else if st.Finished.IsZero() && st.Pending == 0 && stall == nil {
 		s.note("\nno member is pending; if the batch does not finish, check that a process runs the batch service: rt.Add(batches)")
 	}
@@ -127,7 +127,7 @@ func (s *shell) printMembers(heading string, members []batch.Member) {
 	var rows []table.Row
 	for _, m := range members {
 		rows = append(rows, table.Row{
-			line(m.ID, narrow), line(m.Group, narrow), cmp.Or(string(m.Final), string(m.Status)), line(m.Message.Type, narrow),
+			line(m.ID, narrow), shownName(m.Group), cmp.Or(string(m.Final), string(m.Status)), line(m.Message.Type, narrow),
 			m.Attempts, line(m.Cause, causeWidth), preview(m.Message.Body, len(m.Message.Body)),
 		})
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -57,17 +56,6 @@ func (s *shell) optionalControl() (_ *control.Control, end func(), err error) {
 		return nil, func() {}, nil
 	}
 	return s.openControl()
-}
-
-// repeatedControlFlags is like [target.repeatedFlags], for the control table.
-func (s *shell) repeatedControlFlags() (flags string) {
-	if s.controlURL != os.Getenv("SETTLE_CONTROL_URL") {
-		flags = " -control-url CONTROL_URL"
-	}
-	if table := s.control; table != cmp.Or(os.Getenv("SETTLE_CONTROL_TABLE"), control.DefaultTable) {
-		flags += " -control-table " + shellQuote(table)
-	}
-	return flags
 }
 
 func (s *shell) newControl(db control.DB) *control.Control {
@@ -260,7 +248,7 @@ func (s *shell) resolve(ctx context.Context, all []control.Queue, name string) (
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) == 2:
-		return control.Queue{}, usageErrorf("both %q and %q exist; write %[2]q for the second, or for the first set -url to its broker and -control-url to the database", name, full)
+		return control.Queue{}, usageErrorf("both %q and %q exist; write %s for the second, or for the first set -url to its broker and -control-url to the database", name, full, shellQuote(full))
 	case isTable && s.tableHas(ctx, name):
 		return control.Queue{Name: full}, nil
 	case isTable && (s.allowUnknown || s.locate(ctx, name).flag != ""):
@@ -274,11 +262,11 @@ func (s *shell) resolve(ctx context.Context, all []control.Queue, name string) (
 	}
 	hint := "no service with app.New or Runtime.Control has run yet"
 	if known = spelling.Closest(full, known); len(known) > 0 {
-		hint = "closest: " + line(strings.Join(known[:min(len(known), maxSuggestions)], ", "), 3*wide)
+		hint = "closest: " + choices(known[:min(len(known), maxSuggestions)])
 	}
 	fix := "add -allow-unknown"
 	if isTable && !strings.Contains(name, "/") {
-		fix += fmt.Sprintf(", and write a table's queue in full, as %q", full)
+		fix += ", and write a table's queue in full, as " + shellQuote(full)
 	}
 	return control.Queue{}, usageErrorf("no consumer has used the name %q, so it is probably a typo (%s); if the queue is new, %s", name, hint, fix)
 }
@@ -355,7 +343,7 @@ func (s *shell) applyControl(q control.Queue, done string, change func() error) 
 	if s.json {
 		return s.printJSON(value)
 	}
-	_, err := fmt.Fprintf(s.out, "%s%s: %s\n", prefix, line(q.Name, 3*wide), printable(done))
+	_, err := fmt.Fprintf(s.out, "%s%s: %s\n", prefix, shownName(q.Name), printable(done))
 	return err
 }
 

@@ -20,7 +20,7 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 	}
 	dead := cmd.String("dead")
 	if dead != "" && len(queues) > 1 {
-		return usageErrorf("-dead applies to one queue; pass only %q", queues[0])
+		return usageErrorf("-dead applies to one queue; pass only %s", shellQuote(queues[0]))
 	}
 	locations := make([]location, len(queues))
 	for i, name := range queues {
@@ -90,7 +90,7 @@ func (s *shell) depthRows(ctx context.Context, name, dead string, l location) (r
 		if d.Unsettled != nil {
 			sum = f.backlog(d.Unsettled)
 		}
-		rows = append(rows, table.Row{line(name, wide), f.backlog(d.Ready), f.count(d.Delayed), f.count(d.InWork), sum, f.count(d.Dead), age})
+		rows = append(rows, table.Row{shownName(name), f.backlog(d.Ready), f.count(d.Delayed), f.count(d.InWork), sum, f.count(d.Dead), age})
 	}
 	return rows, nil
 }

@@ -68,7 +68,7 @@ func (s *shell) checkName(ctx context.Context, srv server, name string, strict s
 	candidates = spelling.Closest(name, candidates)
 	closestNames := ""
 	if len(candidates) > 0 {
-		closestNames = " (closest: " + line(strings.Join(candidates[:min(len(candidates), maxSuggestions)], ", "), 3*wide) + ")"
+		closestNames = " (closest: " + choices(candidates[:min(len(candidates), maxSuggestions)]) + ")"
 	}
 	switch {
 	case strict == rejectUnknown || slices.ContainsFunc(candidates, func(known string) bool { return isTypo(name, known) }):

@@ -208,7 +208,7 @@ func (l location) isDeadLetter() bool {
 // single returns the only queue of the location that name has.
 func (l location) single(name string) (string, error) {
 	if len(l.queues) != 1 {
-		return "", usageErrorf("%q has several topics; name one of them, as in TOPIC/%s", name, l.value)
+		return "", usageErrorf("%q has several topics; name one of them, as in TOPIC/%s", name, shellQuote(l.value))
 	}
 	return l.queues[0], nil
 }
@@ -293,9 +293,9 @@ func (s *shell) useDeadLetters(ctx context.Context, l *location, name string, al
 	}
 	switch {
 	case allowLive:
-		return usageErrorf("with -allow-live, %q could mean the queue or its dead letters; write %q or %q", name, strings.Join(l.queues, ","), l.deadLetter)
+		return usageErrorf("with -allow-live, %q could mean the queue or its dead letters; write %s or %s", name, choices(l.queues), shellQuote(l.deadLetter))
 	case s.verb == "delete" && s.yes && l.flag != "table":
-		return usageErrorf("other queues may share the dead-letter queue of %q; with -yes, write its own name, %q", name, l.deadLetter)
+		return usageErrorf("other queues may share the dead-letter queue of %q; with -yes, write its own name, %s", name, shellQuote(l.deadLetter))
 	}
 	s.note("using the dead-letter queue %q", l.deadLetter)
 	l.queues = []string{l.deadLetter}

@@ -151,16 +151,6 @@ func numberOrDash(n *int) any {
 // nonZero formats n, and is empty for 0.
 func nonZero(n int) string { return strings.TrimPrefix(fmt.Sprint(n), "0") }
 
-// shellQuote quotes text, if needed, so that a shell reads it as one word.
-func shellQuote(t string) string {
-	if t != "" && !strings.ContainsFunc(t, func(r rune) bool {
-		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_./:@%+,", r)
-	}) {
-		return t
-	}
-	return "'" + strings.ReplaceAll(t, "'", `'\''`) + "'"
-}
-
 // count formats n with the singular or plural noun.
 func count(n int, singular, plural string) string {
 	if n == 1 {

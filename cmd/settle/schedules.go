@@ -31,6 +31,10 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 	}
 	var rows []table.Row
 	var overdue, paused bool
+	tables := operands(s.args.values...)
+	if len(names) > 1 {
+		tables = " TABLE"
+	}
 	for _, name := range names {
 		entries, err := t.scheduler(name).Status(ctx)
 		if err != nil {
@@ -46,9 +50,9 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 				status = append(status, "overdue")
 				overdue = true
 			}
-			row := table.Row{"", line(e.Name, wide), line(e.When, wide), cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), strings.Join(status, ", ")}
+			row := table.Row{"", shownName(e.Name), line(e.When, wide), cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), strings.Join(status, ", ")}
 			if len(names) > 1 {
-				row[0] = line(name, narrow)
+				row[0] = shownName(name)
 			}
 			rows = append(rows, row)
 			if s.json {
@@ -66,11 +70,11 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 		s.print(table.Row{"table", "name", "when", "last run", "next run", "status"}, rows)
 		if paused {
 			s.note("\npaused: the times advance, but nothing is enqueued, except by releases that cannot pause")
-			s.note("resume an entry: settle%s schedules -resume NAME", s.repeatedFlags())
+			s.note("resume an entry: settle%s schedules -resume NAME%s", s.repeatedFlags(), tables)
 		}
 		if overdue {
 			s.note("\noverdue: no scheduler is running, publishing fails, or the entry was removed or given other times")
-			s.note("forget a removed entry: settle%s schedules -forget NAME", s.repeatedFlags())
+			s.note("forget a removed entry: settle%s schedules -forget NAME%s", s.repeatedFlags(), tables)
 		}
 	}
 	if found, err := t.discover(ctx); err == nil && len(found.stores) > 0 && !s.json {

@@ -95,7 +95,7 @@ func (t *sqlBackend) onlyStore(ctx context.Context) (string, error) {
 	case len(found.stores) == 0:
 		return "", usageErrorf("no table of stored schedules found; check -table-prefix and -schema, name it with -store, or create it with settle migrate -tables %s", storeKind)
 	case len(found.stores) > 1:
-		return "", usageErrorf("the database has several tables of stored schedules; set -store to one of: %s", strings.Join(found.stores, ", "))
+		return "", usageErrorf("the database has several tables of stored schedules; set -store to one of: %s", choices(found.stores))
 	}
 	return found.stores[0], nil
 }
@@ -153,7 +153,7 @@ func (s *shell) printStored(all []schedule.Stored) error {
 		}
 		if !s.json {
 			rows = append(rows, table.Row{
-				printable(e.Name), line(e.When.String(), wide), line(e.Queue, narrow), line(job.Type, narrow),
+				shownName(e.Name), line(e.When.String(), wide), shownName(e.Queue), line(job.Type, narrow),
 				cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), storedStatus(e), line(failure, causeWidth),
 			})
 			continue

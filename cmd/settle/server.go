@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // requestTimeout limits one request to a server, such as a depth query.
@@ -134,11 +135,15 @@ func (g target) repeatedFlags() (flags string) {
 	if table := g.table; table != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) {
 		flags += " -table " + shellQuote(table)
 	}
-	if name := g.subscription; name != "" {
-		flags += " -subscription " + shellQuote(name)
-	}
+	flags += flagIfSet("subscription", g.subscription)
 	for _, role := range slices.Sorted(maps.Keys(g.columns)) {
 		flags += " -column " + shellQuote(role+"="+g.columns[role])
+	}
+	if g.controlURL != os.Getenv("SETTLE_CONTROL_URL") {
+		flags += " -control-url CONTROL_URL"
+	}
+	if g.control != cmp.Or(os.Getenv("SETTLE_CONTROL_TABLE"), control.DefaultTable) {
+		flags += " -control-table " + shellQuote(g.control)
 	}
 	return flags
 }

@@ -27,7 +27,11 @@ var severityHeadings = map[settle.Severity]string{
 func (s *shell) printStatus(r *statusReport) error {
 	items := []advice{}
 	for _, a := range r.fleet.Attention {
-		items = append(items, advice{a, "settle" + s.repeatedFlags() + s.repeatedControlFlags() + " " + r.nextStep(a)})
+		at := s.target
+		if at.subscription != "" { // the control table also lists the queues of other subscriptions
+			at.subscription = cmp.Or(r.sources[a.Queue].Place.Subscription, at.subscription)
+		}
+		items = append(items, advice{a, "settle" + at.repeatedFlags() + " " + r.nextStep(a)})
 	}
 	var rows []table.Row
 	values := []map[string]any{}
@@ -42,10 +46,10 @@ func (s *shell) printStatus(r *statusReport) error {
 		if i == 0 || a.Severity != items[i-1].Severity {
 			fmt.Fprintln(s.out, severityHeadings[a.Severity])
 		}
-		fmt.Fprintf(s.out, "%s: %s: %s\n", a.Kind, line(cmp.Or(a.Queue, a.Name), 3*wide), line(a.Text, 25*wide))
-		for _, field := range [][2]string{{"since", formatTime(a.Since)}, {"last error", a.Err}, {"message", a.MessageID}, {"next step", a.Command}} {
+		fmt.Fprintf(s.out, "%s: %s: %s\n", a.Kind, shownName(cmp.Or(a.Queue, a.Name)), line(a.Text, 25*wide))
+		for _, field := range [][2]string{{"since", formatTime(a.Since)}, {"last error", line(a.Err, 10*wide)}, {"message", truncate(shownName(a.MessageID))}, {"next step", a.Command}} {
 			if field[1] != "" {
-				fmt.Fprintf(s.out, "  %s: %s\n", field[0], line(field[1], 10*wide))
+				fmt.Fprintf(s.out, "  %s: %s\n", field[0], field[1])
 			}
 		}
 	}
@@ -86,7 +90,7 @@ func (r *statusReport) row(q control.QueueHealth) table.Row {
 	if len(r.facts.Consumers) > 0 {
 		server[0] = numberOrDash(r.consumers(q.Name))
 	}
-	return slices.Concat(table.Row{line(q.Name, 3*wide)}, workers, table.Row{waiting, age}, recent, server)
+	return slices.Concat(table.Row{shownName(q.Name)}, workers, table.Row{waiting, age}, recent, server)
 }
 
 func (r *statusReport) value(q control.QueueHealth) map[string]any {
@@ -127,14 +131,11 @@ func (r *statusReport) consumers(queue string) *int {
 // nextStep returns the arguments of the command that helps with a. That command changes nothing,
 // except to end a pause.
 func (r *statusReport) nextStep(a control.Attention) string {
-	queue := shellQuote(a.Queue)
+	queue := operands(a.Queue)
 	source := r.sources[a.Queue]
 	broker := source.Place.Broker
 	isTable := placeholderAddresses[broker] != ""
-	jobs := queue
-	if a.Name != "" {
-		jobs = "-type " + shellQuote(a.Name) + " " + queue
-	}
+	jobs := flagIfSet("type", a.Name) + queue
 	state, located := r.states[a]
 	failing := a.Kind == control.AttentionFailingJobs || a.Kind == control.AttentionBreaker
 	// RabbitMQ and Pulsar cannot list retries, but the dead letters have the same causes.
@@ -144,38 +145,31 @@ func (r *statusReport) nextStep(a control.Attention) string {
 	case a.Queue == "" && r.steps[a.Name] != "":
 		return r.steps[a.Name]
 	case kind == control.AttentionStalledBatch:
-		return "batches show " + shellQuote(a.Name)
+		return "batches show" + operands(a.Name)
 	case kind == control.AttentionOverdue:
 		return "schedules"
 	case kind == control.AttentionPaused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && q.Paused }):
-		return "resume " + queue
+		return "resume" + queue
 	case kind == control.AttentionLimited, kind == control.AttentionUncontrolled:
-		return "limits list " + queue
+		return "limits list" + queue
 	case showDead && isTable:
-		return "jobs causes -state dead " + queue
+		return "jobs causes -state dead" + queue
 	case showDead && source.Place.Subscription != "" && source.Place.Control == "":
-		return "dead list " + queue
+		return "dead list" + queue
 	case showDead && source.DeadLetter != "":
-		return "dead list" + flagIfSet("subscription", source.Place.Subscription) + " " + shellQuote(source.DeadLetter)
+		return "dead list" + flagIfSet("subscription", source.Place.Subscription) + operands(source.DeadLetter)
 	case failing && isTable && (state == sqlq.JobRetrying || !located):
-		return "jobs causes " + jobs
+		return "jobs causes" + jobs
 	case failing && state == sqlq.JobDead:
-		return "jobs causes -state dead " + jobs
+		return "jobs causes -state dead" + jobs
 	case state != "":
-		return "jobs list -state " + string(state) + " " + jobs
+		return "jobs list -state " + string(state) + jobs
 	case isTable && (kind == control.AttentionLooping || kind == control.AttentionUnhandled):
-		return "jobs list " + jobs
+		return "jobs list" + jobs
 	case broker == kindKafka && (r.ctl == nil || kind == control.AttentionStalled || kind == control.AttentionFailingJobs):
-		return "partitions list " + queue
+		return "partitions list" + queue
 	case r.ctl != nil:
 		return "workers"
 	}
-	return "depth " + queue
-}
-
-func flagIfSet(flag, value string) string {
-	if value == "" {
-		return ""
-	}
-	return " -" + flag + " " + shellQuote(value)
+	return "depth" + queue
 }

@@ -128,7 +128,7 @@ func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport
 		r.facts.Attention = append(r.facts.Attention, stalled...)
 		for _, a := range stalled {
 			if name != s.queueTable() {
-				r.steps[a.Name] = "-table " + shellQuote(name) + " batches show " + shellQuote(a.Name)
+				r.steps[a.Name] = "-table " + shellQuote(name) + " batches show" + operands(a.Name)
 			}
 		}
 	}
@@ -158,9 +158,9 @@ func (r *statusReport) checkOutbox(ctx context.Context, box *outbox.Box) error {
 		return err
 	}
 	table := box.Place().Queue
-	r.steps[item.Name] = "outbox " + shellQuote(table)
+	r.steps[item.Name] = "outbox" + operands(table)
 	if item.Dead {
-		r.steps[item.Name] = "dead list " + shellQuote(outboxPrefix+table)
+		r.steps[item.Name] = "dead list" + operands(outboxPrefix+table)
 	}
 	r.facts.Attention = append(r.facts.Attention, item.Attention)
 	return nil

@@ -41,7 +41,7 @@ func (t *sqlBackend) checkTimeColumns(ctx context.Context, source string, column
 			if hasRole || !t.fitsRole(c, r) {
 				continue
 			}
-			unknown := usageErrorf("%s: column %q has no known role, so job states may be wrong; if it is the %s column, add -column %[3]s=%[2]s; if the table has none, add -column %[3]s=", source, c.Name, r.field)
+			unknown := usageErrorf("%s: column %q has no known role, so job states may be wrong; if it is the %s column, add -column %[3]s=%[4]s; if the table has none, add -column %[3]s=", source, c.Name, r.field, shellQuote(c.Name))
 			switch {
 			case t.roleErr != nil:
 			case t.isIndexedAs(ctx, c.Name, r), r.names.MatchString(c.Name) && t.mayHaveValues(ctx, c.Name):

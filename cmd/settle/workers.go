@@ -40,7 +40,7 @@ func (s *shell) workers(ctx context.Context, _ *cli.Command) error {
 				if w.State == control.WorkerLive {
 					busy = fmt.Sprint(q.Busy)
 				}
-				rows = append(rows, append(slices.Clone(process), line(q.Name, wide), fmt.Sprintf("%s/%d", busy, q.Workers), line(strings.Join(q.Types, ","), wide)))
+				rows = append(rows, append(slices.Clone(process), shownName(q.Name), fmt.Sprintf("%s/%d", busy, q.Workers), line(strings.Join(q.Types, ","), wide)))
 			}
 		}
 		if len(f.Workers) == 0 {
