@@ -4,6 +4,7 @@ import (
 	"os/exec"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -54,7 +55,7 @@ func TestStoredSchedules_PagesThroughAnyNames(t *testing.T) {
 			for _, e := range decodeAll[listedStored](t, page.out) {
 				listed = append(listed, e.Name)
 			}
-			if page.errs == "" {
+			if !strings.Contains(page.errs, "next page") {
 				break
 			}
 			args = append(args, hinted(t, page.errs, "add")...)
