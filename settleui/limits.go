@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/limitinput"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -116,18 +117,14 @@ func (h *handler) sharedQueues(ctx context.Context) ([]control.Queue, error) {
 	return h.control().Queues(ctx)
 }
 
-// limitInput is the content of the form that sets a limit. Effect is "limit" or "exempt". A script may
-// omit it, and the numbers then mean what they do in [control.Limit].
-type limitInput struct{ Effect, By, Header, Key, Concurrency, Rate, Burst string }
+// limitInput is the content of the form that sets a limit. Effect is "exempt", or else "limit" or empty.
+type limitInput struct {
+	Effect, By, Header, Key string
+	limitinput.Amounts
+}
 
 func inputOf(l control.Limit) limitInput {
-	text := func(n float64) string {
-		if n == 0 {
-			return ""
-		}
-		return strconv.FormatFloat(n, 'f', -1, 64)
-	}
-	in := limitInput{By: string(l.By), Key: l.Key, Concurrency: text(float64(l.Concurrency)), Rate: text(l.Rate), Burst: text(float64(l.Burst))}
+	in := limitInput{By: string(l.By), Key: l.Key, Amounts: limitinput.Of(l)}
 	if name, ok := headerOf(l.By); ok {
 		in.By = "header"
 		in.Header = name
@@ -140,7 +137,8 @@ func inputOf(l control.Limit) limitInput {
 
 func readLimitInput(r *http.Request) limitInput {
 	field := func(name string) string { return strings.TrimSpace(r.PostFormValue(name)) }
-	return limitInput{field("effect"), field("by"), field("header"), r.PostFormValue("key"), field("concurrency"), field("rate"), field("burst")}
+	amounts := limitinput.Amounts{Concurrency: field("concurrency"), Rate: field("rate"), Burst: field("burst")}
+	return limitInput{field("effect"), field("by"), field("header"), r.PostFormValue("key"), amounts}
 }
 
 // limit parses the form. Package control validates the combination of the values.
@@ -152,12 +150,9 @@ func (in limitInput) limit() (control.Limit, error) {
 	if in.By == "header" {
 		l.By = control.ByHeader(in.Header)
 	}
-	var errs [3]error
-	l.Concurrency, errs[0] = strconv.Atoi(cmp.Or(in.Concurrency, "0"))
-	l.Burst, errs[1] = strconv.Atoi(cmp.Or(in.Burst, "0"))
-	l.Rate, errs[2] = strconv.ParseFloat(cmp.Or(in.Rate, "0"), 64)
-	if errors.Join(errs[:]...) != nil {
-		return l, errors.New("invalid limit: concurrency and burst must be whole numbers, and the rate a number such as 0.5")
+	l, err := in.Parse(l)
+	if err != nil {
+		return l, fmt.Errorf("the limit was not set: %w", err)
 	}
 	return l, in.checkEffect(l)
 }
@@ -165,12 +160,7 @@ func (in limitInput) limit() (control.Limit, error) {
 // checkEffect returns an error if the parsed limit would not have the effect that the operator chose.
 func (in limitInput) checkEffect(l control.Limit) error {
 	switch in.Effect {
-	case "":
-	case "limit":
-		if in.Concurrency != "" && l.Concurrency == 0 || in.Rate != "" && l.Rate == 0 {
-			return errors.New("the limit was not set: 0 would mean no limit, so enter a positive number or leave the field empty; " +
-				"to hold one value back, use a concurrency of 1 and a rate of 0.0000001; to stop the queue, pause it")
-		}
+	case "", "limit":
 		if isExemption(l) {
 			return errors.New("the limit was not set: enter a concurrency, a rate or both, or choose to exempt one value")
 		}
@@ -178,7 +168,7 @@ func (in limitInput) checkEffect(l control.Limit) error {
 		if l.Key == "" {
 			return errors.New("nothing was changed: an exemption needs the value to exempt; to lift a general limit, remove it")
 		}
-		if in.Concurrency != "" || in.Rate != "" || in.Burst != "" {
+		if !isExemption(l) || l.Burst > 0 {
 			return errors.New("nothing was changed: an exemption has no concurrency, rate or burst; clear them, or choose to limit")
 		}
 	default:
@@ -260,10 +250,27 @@ func (h *handler) setLimit(ctx context.Context, queue string, in limitInput) err
 	if l.Key != "" && !h.sees.limitKeys(l.By) { // its use would show whether the key exists
 		return h.sees.deny("a limit for one value")
 	}
+	if err := h.checkLosses(ctx, queue, in, l); err != nil {
+		return err
+	}
 	err = h.control().SetLimit(ctx, control.Exactly(queue), l)
 	if _, invalid := errors.AsType[*settle.ConfigError](err); invalid {
 		return inputError{fmt.Errorf("the limit was not set: %w", err)}
 	}
 	return h.logChange(ctx, err, "limit set from web UI", "queue", queue, "by", string(l.By), "key", l.Key,
 		"concurrency", l.Concurrency, "rate", l.Rate, "burst", l.Burst)
+}
+
+// checkLosses rejects l if an empty field of its form would lift a part of the limit that applies now.
+func (h *handler) checkLosses(ctx context.Context, queue string, in limitInput, l control.Limit) error {
+	shared, err := h.control().Queue(ctx, control.Exactly(queue))
+	losses, replaced := in.Losses(l, shared.Limits)
+	if err != nil || len(losses) == 0 || in.Effect == "exempt" {
+		return err
+	}
+	var fixes []string
+	for _, lost := range losses {
+		fixes = append(fixes, fmt.Sprintf("enter the %s %s to keep it, or none to lift it", lost.Name, lost.Value))
+	}
+	return inputError{fmt.Errorf("the limit was not set: an empty field has a value in the limit that applies now (%s); %s", replaced, strings.Join(fixes, "; "))}
 }

@@ -74,10 +74,10 @@ func TestLimits_AreChangedAndShowTheirUse(t *testing.T) {
 		assert.Contains(t, set("by", "header", "header", "tenant", "concurrency", "2").text(), "No consumer with Runtime.Control")
 		set("by", "header", "header", "tenant", "key", "big", "concurrency", "1", "rate", "50.5", "burst", "3")
 		for want, fields := range map[string][]string{
-			"neither Concurrency nor Rate": {"by", "key"},
-			"needs a header name":          {"by", "header", "concurrency", "1"},
-			"must be whole numbers":        {"concurrency", "1.5"},
-			"NaN is out of range":          {"rate", "NaN"},
+			"a rate or both":          {"by", "key"},
+			"needs a header name":     {"by", "header", "concurrency", "1"},
+			"a positive whole number": {"concurrency", "1.5"},
+			`rate "NaN" is invalid`:   {"rate", "NaN"},
 		} {
 			page := set(fields...)
 			assert.Equal(t, http.StatusBadRequest, page.code)
@@ -94,7 +94,7 @@ func TestLimits_AreChangedAndShowTheirUse(t *testing.T) {
 		v.await("?view=limits", "header tenant = big 1 50.5/s, burst 3 1 of 1 running big")
 
 		edit := v.open("").follow("2 limits").follow("Edit the limit for header tenant = big")
-		assert.Contains(t, edit.html, `name="rate" min="0" step="any" value="50.5"`)
+		assert.Contains(t, edit.html, `name="rate" value="50.5"`)
 		v.post(edit.address, "do", "remove limit")
 		assert.Equal(t, []control.Limit{general}, limits())
 		assert.Equal(t, http.StatusNotFound, v.post(edit.address, "do", "remove limit").code)
@@ -131,18 +131,18 @@ func TestLimitForm_OffersAnExemptionInsteadOfZero(t *testing.T) {
 		}
 		form := v.open(limitsOfEmails).html
 		assert.Regexp(t, `<select name="effect">\s*<option value="limit">`, form)
-		assert.Contains(t, form, `name="concurrency" min="1"`)
 
 		for fields, want := range map[string]string{
-			"effect,limit,key,acme,concurrency,0":          "0 would mean no limit",
-			"effect,limit,key,acme,rate,0.0":               "0 would mean no limit",
-			"effect,limit,key,acme,concurrency,00,rate,5":  "0 would mean no limit",
-			"effect,limit,concurrency,2,rate,1e-400":       "0 would mean no limit",
-			"effect,limit,key,acme":                        "enter a concurrency, a rate or both",
-			"effect,exempt":                                "an exemption needs the value",
-			"effect,exempt,key,acme,concurrency,2":         "an exemption has no concurrency",
-			"effect,exempt,key,acme,concurrency,0,burst,1": "an exemption has no concurrency",
-			"effect,stop,key,acme":                         `unknown effect "stop"`,
+			"effect,limit,key,acme,concurrency,0":         "0 is rejected",
+			"effect,limit,key,acme,rate,0.0":              "0 is rejected",
+			"effect,limit,key,acme,concurrency,00,rate,5": "0 is rejected",
+			"effect,limit,concurrency,2,rate,1e-400":      "0 is rejected",
+			"effect,limit,key,acme":                       "enter a concurrency, a rate or both",
+			"key,acme,concurrency,0":                      "0 is rejected",
+			"effect,exempt":                               "an exemption needs the value",
+			"effect,exempt,key,acme,concurrency,2":        "an exemption has no concurrency",
+			"effect,exempt,key,acme,burst,1":              "an exemption has no concurrency",
+			"effect,stop,key,acme":                        `unknown effect "stop"`,
 		} {
 			page := set(fields)
 			assert.Equal(t, http.StatusBadRequest, page.code, fields)
@@ -159,16 +159,23 @@ func TestLimitForm_OffersAnExemptionInsteadOfZero(t *testing.T) {
 	})
 }
 
-func TestLimitForm_AcceptsZeroWithoutAnEffect(t *testing.T) {
+func TestLimitForm_LiftsOnlyWhatIsNone(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
 		ctl := newControl(d)
 		v := d.standalone(settleui.Options{Control: ctl})
-		for _, fields := range [][]string{{"key", "a", "concurrency", "0"}, {"key", "b"}, {"key", "c", "concurrency", "2", "rate", "0"}} {
-			assert.Equal(t, http.StatusOK, v.post(limitsOfEmails, append(fields, "do", "set limit", "by", "key")...).code, fields)
+		set := func(fields string) view {
+			return v.post(limitsOfEmails, strings.Split("do,set limit,effect,limit,by,key,"+fields, ",")...)
 		}
+		require.Equal(t, http.StatusOK, set("concurrency,2").code)
+		for _, fields := range []string{"rate,5", "key,acme,rate,5"} {
+			page := set(fields)
+			assert.Equal(t, http.StatusBadRequest, page.code, fields)
+			assert.Contains(t, page.text(), "enter the concurrency 2 to keep it, or none to lift it", fields)
+		}
+		require.Equal(t, http.StatusOK, set("key,acme,concurrency,none,rate,5").code)
+		require.Equal(t, http.StatusOK, set("key,acme,rate,6").code)
 		shared, err := ctl.Queue(t.Context(), "jobs/emails")
 		require.NoError(t, err)
-		want := []control.Limit{{By: control.ByKey, Key: "a"}, {By: control.ByKey, Key: "b"}, {By: control.ByKey, Key: "c", Concurrency: 2}}
-		assert.Equal(t, want, shared.Limits)
+		assert.Equal(t, []control.Limit{{By: control.ByKey, Concurrency: 2}, {By: control.ByKey, Key: "acme", Rate: 6}}, shared.Limits)
 	})
 }
