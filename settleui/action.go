@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -52,14 +51,6 @@ var (
 		Effect: "The messages are deleted permanently. This cannot be undone.",
 	}
 )
-
-// purpose returns what a selection across queues must assume of the action.
-func (a *action) purpose() tablejobs.Purpose {
-	if a.Danger {
-		return tablejobs.Destroying
-	}
-	return tablejobs.Changing
-}
 
 // actions returns the actions that apply to the jobs of q in a state.
 func (q queue) actions(state string) (all []*action) {

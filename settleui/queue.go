@@ -122,11 +122,13 @@ func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.
 		if err := cmp.Or(err, failed); err != nil {
 			errs = append(errs, err)
 		}
-		shown, skipped := triage.Shown(groups)
-		omitted.skip(table, skipped)
-		for _, g := range shown {
-			omitted.Unsure = omitted.Unsure || g.Kind == tablejobs.KindUnknown && g.DeadLetter == ""
-			add(groupQueue(table, g))
+		for _, g := range groups {
+			if g.Kind == tablejobs.KindUnknown {
+				omitted.Unknown = append(omitted.Unknown, noteOn(table, g.Name, ""))
+			}
+			if !g.IsPaired {
+				add(groupQueue(table, g))
+			}
 		}
 	}
 	sources, err := h.sources(ctx)

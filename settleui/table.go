@@ -1,7 +1,6 @@
 package settleui
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,50 +92,29 @@ func (h *handler) membersOf(ctx context.Context, table queue) tableMembers {
 
 // omissions is what a page about several queues could not cover.
 type omissions struct {
-	Skipped    []section   // the groups of custom tables that no consumer has used
-	Spared     []groupNote // the groups that an action leaves unchanged
-	Doubtful   []groupNote // the groups that an action includes, despite a doubt
-	Unsure     bool        // such groups are shown as queues
+	Skipped    []groupNote
+	Unknown    []groupNote // the listed groups whose rows may have finished
 	ControlErr error       // why the queues of other processes are unknown
 }
 
 // groupNote links to a group, and says why it is mentioned.
 type groupNote struct{ Text, Address, Reason string }
 
-func (o *omissions) skip(table sqlq.Browser, groups []string) {
-	for _, group := range groups {
-		q := tableQueue(table.WithQueue(group), "")
-		o.Skipped = append(o.Skipped, section{Text: cut(q.Label, excerptSize), Address: q.listOf(sqlq.JobReady)})
-	}
+func noteOn(table sqlq.Browser, group, reason string) groupNote {
+	return groupNote{cut(group, excerptSize), tableQueue(table.WithQueue(group), "").listOf(sqlq.JobReady), cut(reason, 3*excerptSize)}
 }
 
 // omitting returns the omissions of a page that skips some groups.
-func (m tableMembers) omitting(groups []string) omissions {
+func (m tableMembers) omitting(skipped []tablejobs.Skip) omissions {
 	o := omissions{ControlErr: m.err}
-	o.skip(m.table.jobs, groups)
-	return o
-}
-
-// explain adds the groups that the action of a filter leaves unchanged, or includes despite a doubt.
-func (o *omissions) explain(table sqlq.Browser, f tablejobs.Filter, page tablejobs.Page) {
-	linked := f.State
-	if linked == sqlq.JobDead { // the group's own page may list its rows as jobs
-		linked = sqlq.JobReady
-	}
-	note := func(group, reason string) groupNote {
-		return groupNote{cut(group, excerptSize), tableQueue(table.WithQueue(group), "").listOf(linked), reason}
-	}
-	for _, group := range page.Spared {
-		spared := note(group, tablejobs.SparedReason(f.State))
-		if owners := f.Sharing(group); owners != nil && f.State == sqlq.JobDead {
-			spared.Reason = fmt.Sprintf("the queues %s share it", cut(strings.Join(owners, ", "), 2*excerptSize))
-			spared.Address = tableQueue(table.WithQueue(cmp.Or(f.Origin(group), group)), "").DeadList()
+	for _, skip := range skipped {
+		note := noteOn(m.table.jobs, skip.Group, skip.Reason)
+		if queue := m.groups.Origin(skip.Group); queue != "" && m.groups.Group(skip.Group, tablejobs.NoRows).Kind == tablejobs.KindDead {
+			note.Address = tableQueue(m.table.jobs.WithQueue(queue), "").DeadList()
 		}
-		o.Spared = append(o.Spared, spared)
+		o.Skipped = append(o.Skipped, note)
 	}
-	for _, group := range page.Doubtful {
-		o.Doubtful = append(o.Doubtful, note(group, tablejobs.DoubtReason(f.State)))
-	}
+	return o
 }
 
 // queue returns the queue with the given name. group is the same name, or that of its dead-letter group.
@@ -166,17 +144,12 @@ func (m tableMembers) filter(at address) (f tablejobs.Filter, err error) {
 	return f, nil
 }
 
-// patterns returns the ways to read the pattern of queues. As in the command, it may begin with the table, and
-// for dead letters it may end in ".dead".
+// patterns returns the ways to read the pattern of queues. As in the command, it may begin with the table.
 func (m tableMembers) patterns(at address) []string {
 	if at.Queues == "" {
 		return nil
 	}
-	all := []string{at.Queues, strings.TrimPrefix(at.Queues, m.table.jobs.Table().Name+"/")}
-	if at.isDead() && strings.Contains(at.Queues, tablejobs.Wildcard) {
-		all[1] = strings.TrimSuffix(all[1], tablejobs.DeadSuffix)
-	}
-	return slices.Compact(all)
+	return slices.Compact([]string{at.Queues, strings.TrimPrefix(at.Queues, m.table.jobs.Table().Name+"/")})
 }
 
 // parseInputTime returns zero for an empty text.
@@ -270,6 +243,9 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	view.MissingIndex = page.MissingIndex
 	view.Similar = at.similar(page.SimilarPaths)
 	view.omissions = members.omitting(page.Skipped)
+	for _, group := range page.Unknown {
+		view.Unknown = append(view.Unknown, noteOn(q.jobs, group, ""))
+	}
 	view.Counts = view.Summary.tabulate(page.Counts)
 	view.linkPages(page.Next)
 	h.render(w, statusOf(view.Err), "table", view)

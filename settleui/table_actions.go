@@ -25,16 +25,15 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 		return err
 	}
 	filter.IDs = at.Picks
-	filter.Purpose = c.Action.purpose()
+	filter.Changes = true
 	page, parts, err := selectionOf(ctx, q.wholeAt(at), filter)
 	if err != nil {
 		return explainTableError(ctx, err)
 	}
-	if len(page.Jobs) < len(at.Picks) && len(page.Spared) == 0 {
+	if len(page.Jobs) < len(at.Picks) && len(page.Skipped) == 0 {
 		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
 	}
 	c.omissions = members.omitting(page.Skipped)
-	c.explain(q.jobs, filter, page)
 	c.TimeTitle = tableTimeTitle(at.State)
 	c.Rows = h.tableRows(ctx, members, at, page.Jobs[:min(len(page.Jobs), max(sampleSize, len(at.Picks)))])
 	c.shares = make(map[string]int)
@@ -64,7 +63,7 @@ func selectionOf(ctx context.Context, table tablejobs.Reader, filter tablejobs.F
 		return page, nil, err
 	}
 	filter.AsOf = page.AsOf
-	parts, err = table.Select(ctx, filter)
+	parts, _, err = table.Select(ctx, filter)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return page, nil, nil
@@ -77,7 +76,7 @@ func selectionOf(ctx context.Context, table tablejobs.Reader, filter tablejobs.F
 		filter.IDs = append(filter.IDs, part.IDs...)
 	}
 	if len(filter.IDs) == 0 {
-		return tablejobs.Page{Skipped: page.Skipped, Spared: page.Spared}, nil, nil
+		return tablejobs.Page{Skipped: page.Skipped}, nil, nil
 	}
 	page, err = table.Page(ctx, filter, "", maxPicks, previewSize)
 	return page, nil, err
@@ -130,7 +129,7 @@ func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (ta
 	}
 	filter.IDs = slices.Compact(slices.Sorted(slices.Values(selected.ids)))
 	filter.AsOf = selected.asOf
-	filter.Purpose = a.purpose()
+	filter.Changes = true
 	failedBefore, err := formTime(r, "failed-before")
 	if err != nil {
 		return nil, err
@@ -154,7 +153,7 @@ func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (ta
 	}
 	groups := r.PostForm["group"] // only a confirmation by count has them
 	return func(ctx context.Context, update func(tally)) error {
-		parts, err := q.wholeAt(at).Select(ctx, filter)
+		parts, _, err := q.wholeAt(at).Select(ctx, filter)
 		if err != nil {
 			return err
 		}

@@ -118,7 +118,7 @@ func TestTableJobs_ContinuesAListThatStoppedEarly(t *testing.T) {
 			require.NoError(t, err)
 			assert.Len(t, rest.Jobs, want[1], state)
 			assert.Empty(t, rest.Next)
-			parts, err := table.Select(t.Context(), inState(state))
+			parts, _, err := table.Select(t.Context(), inState(state))
 			require.NoError(t, err)
 			require.Len(t, parts, 1)
 			slices.Reverse(parts[0].IDs)

@@ -105,11 +105,11 @@ func TestTableJobs_ListsAndCountsEveryStateAcrossQueues(t *testing.T) {
 		require.NoError(t, q.Publish(ctx, settle.Message{}))
 		f.AsOf = page.AsOf
 		f.Type = "first"
-		parts, err := q.TableJobs().Select(ctx, f)
+		parts, _, err := q.TableJobs().Select(ctx, f)
 		require.NoError(t, err)
 		assert.Equal(t, []tablejobs.Part{{Queue: "a", Group: "a", IDs: []string{ids["first"]}}}, parts)
 		f.Type = ""
-		parts, err = q.TableJobs().Select(ctx, f)
+		parts, _, err = q.TableJobs().Select(ctx, f)
 		require.NoError(t, err)
 		assert.Len(t, parts[0].IDs, 1, "AsOf excludes the new job")
 

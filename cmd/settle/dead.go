@@ -16,7 +16,6 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/tablejobs"
 )
 
 // deadList is `settle dead list`.
@@ -28,7 +27,7 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	case cmd.Int("limit") < 0:
 		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
-	d, err := s.openDead(ctx, cmd, tablejobs.Listing, "DLQ")
+	d, err := s.openDead(ctx, cmd, false, "DLQ")
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 )
 
@@ -21,13 +20,6 @@ type deadChange struct {
 	confirms    bool
 	redrives    bool
 	do          func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error)
-}
-
-func (c deadChange) purpose() tablejobs.Purpose {
-	if c.redrives {
-		return tablejobs.Changing
-	}
-	return tablejobs.Destroying
 }
 
 func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
@@ -45,7 +37,7 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 			return usageErrorf("-%s is empty; give it a value or remove it", flag)
 		}
 	}
-	d, err := s.openDead(ctx, cmd, to.purpose(), "DLQ", "ID...")
+	d, err := s.openDead(ctx, cmd, true, "DLQ", "ID...")
 	if err != nil {
 		return err
 	}
@@ -123,7 +115,7 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 		return usageErrorf("-to is empty; give it a value or remove it")
 	case strings.HasPrefix(dlq, outboxPrefix): // its records go to a broker
 		return nil
-	case to != "" && s.knownGroups(ctx, srv).Used[to]: // it may have no rows
+	case to != "" && s.knownGroups(ctx, srv).Consumed[to]: // it may have no rows
 		return nil
 	case to != "":
 		return s.checkName(ctx, srv, to, rejectUnknown)

@@ -13,7 +13,6 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
-	"github.com/settlemq/settle/internal/tablejobs"
 )
 
 // deadSelection is a dead-letter queue and the filter that one command's flags and arguments set.
@@ -46,7 +45,7 @@ type deadScope struct {
 
 // openDead returns the dead letters that a command selects. names are those of its arguments. The caller
 // closes the result.
-func (s *shell) openDead(ctx context.Context, cmd *cli.Command, why tablejobs.Purpose, names ...string) (_ *deadScope, err error) {
+func (s *shell) openDead(ctx context.Context, cmd *cli.Command, changes bool, names ...string) (_ *deadScope, err error) {
 	var args []string
 	if !s.coversSeveral() {
 		args, err = s.deadArgumentsOf(ctx, cmd, names...)
@@ -67,7 +66,7 @@ func (s *shell) openDead(ctx context.Context, cmd *cli.Command, why tablejobs.Pu
 		return nil, err
 	}
 	if s.coversSeveral() {
-		err = s.addDeadOfQueues(ctx, cmd, scope, why)
+		err = s.addDeadOfQueues(ctx, cmd, scope, changes)
 	} else {
 		err = s.addArgument(ctx, cmd, scope, args[0])
 	}

@@ -142,11 +142,11 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 		return nil, err
 	}
 	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: cmd.String("dead")}
-	own, isListed := found.filter.Listed.Find(queue.Table().GroupValue)
-	switch owner := found.filter.Listed.QueueWith(name); {
+	own, isListed := found.listed.Find(queue.Table().GroupValue)
+	switch owner := found.listed.QueueWith(name); {
 	case own.Kind == tablejobs.KindDead:
 		s.warnOfDeadGroup(name)
-	case owner != "":
+	case owner != "" && !found.mayBeQueue(name):
 		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, owner, s.repeatedFlags(), shellQuote(owner))
 	default:
 		q.deadLetter = cmp.Or(q.deadLetter, own.DeadLetter)
@@ -154,7 +154,7 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	if t.table.Group != "" {
 		q.deadLetter = cmp.Or(q.deadLetter, name+deadSuffix)
 	}
-	if !isListed {
+	if !isListed && found.listed.QueueWith(name) == "" {
 		err = s.checkName(ctx, t, name, warnUnknown)
 	}
 	return q, err
@@ -209,7 +209,7 @@ func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*
 	if err != nil {
 		return nil, nil, err
 	}
-	return in.open(b, s.listedQueues(in, tablejobs.ByWildcard)...), in.close, nil
+	return in.open(b, s.listedQueues(in)...), in.close, nil
 }
 
 // openTable returns the command's table with the patterns of -queue. The caller closes the result.

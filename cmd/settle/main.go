@@ -78,6 +78,9 @@ func (s *shell) run(ctx context.Context, args []string) int {
 	root := s.commands()
 	s.checkRepeats(root, flagValues{})
 	err := root.Run(ctx, args)
+	if err == nil && len(s.skippedGroups) > 0 {
+		err = partialError(count(len(s.skippedGroups), "group was", "groups were") + " skipped")
+	}
 	if err != nil {
 		s.note("settle: %s", redact(err.Error(), args[1:]))
 	}

@@ -8,7 +8,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file states what an action across queues may and must change, given the truth about each row.
+// This file states the rule for actions across queues, apart from its implementation: a pattern changes a
+// row exactly if a stored fact says what it is.
 
 // observer is a tool with what it knows about consumers.
 type observer struct {
@@ -17,97 +18,85 @@ type observer struct {
 	pattern   string // of queues
 }
 
-func (o observer) knows(g *modelGroup) bool { return g.known || o.inService && g.local }
+// A fact is what is stored about a row.
+type fact int
 
-func (o observer) knowsOwner(g *modelGroup) bool { return slices.ContainsFunc(g.owners, o.knows) }
+const (
+	noFact fact = iota
+	isJob
+	isDeadLetter
+)
 
-func (o observer) matches(g *modelGroup) bool {
-	matched, _ := path.Match(o.pattern, strings.ReplaceAll(g.name, "/", "-"))
+// consumes reports whether the control table or the tool's process has recorded a consumer of g.
+func (o observer) consumes(g *modelGroup) bool { return g.known || o.inService && g.local }
+
+// ownersOf returns the queues that are recorded as dead-lettering into g.
+func (o observer) ownersOf(g *modelGroup) []*modelGroup {
+	return slices.DeleteFunc(slices.Clone(g.owners), func(owner *modelGroup) bool { return !o.consumes(owner) })
+}
+
+// isBoth reports whether g is recorded as a queue and as a dead-letter group.
+func (o observer) isBoth(g *modelGroup) bool { return o.consumes(g) && len(o.ownersOf(g)) > 0 }
+
+// factOf returns what is stored about an unfinished row.
+func (o observer) factOf(r *modelRow) fact {
+	switch g := r.group; {
+	case o.isBoth(g):
+		return noFact
+	case o.consumes(g):
+		return isJob
+	case len(o.ownersOf(g)) > 0:
+		return isDeadLetter
+	case o.table.FinalState == "":
+		return noFact
+	case r.marked:
+		return isDeadLetter
+	case strings.HasSuffix(g.name, ".dead"):
+		return noFact
+	}
+	return isJob
+}
+
+func (o observer) matches(name string) bool {
+	matched, _ := path.Match(o.pattern, strings.ReplaceAll(name, "/", "-"))
 	return matched
 }
 
-// showsConsumer reports whether the table or a known consumer shows that a group is consumed.
-func (o observer) showsConsumer(g *modelGroup) bool {
-	isHandled := func(r *modelRow) bool { return r.state != sqlq.JobDead && r.state != dueRetry }
-	isNamedAfterIt := g.isQueue && (g.dead.name == g.name+".dead" || g.dead.name == g.name+"-dlq")
-	hasDeadLetters := isNamedAfterIt && len(g.dead.rows) > 0
-	return o.knows(g) || slices.ContainsFunc(g.rows, isHandled) || hasDeadLetters
-}
-
-// mayDelete reports whether r is a dead letter, or nothing shows that it waits for a consumer.
-func (o observer) mayDelete(r *modelRow) bool {
-	switch g := r.group; {
-	case r.state == moved, r.state == sqlq.JobCompleted:
-		return false
-	case g.isQueue && strings.HasSuffix(g.name, deadSuffix): // it may be the default group of an empty queue
-		return !o.knows(g) && g.has(dueRetry)
-	case g.isQueue:
-		return slices.Contains(deadLikeNames, g.name) && !o.showsConsumer(g)
-	case g.isUsual:
-		return true
-	default:
-		return o.knowsOwner(g) && !o.showsConsumer(g)
-	}
-}
-
-// mustDelete reports whether deleting all dead letters of all queues includes r.
-func (o observer) mustDelete(r *modelRow) bool {
-	g := r.group
-	if g.isUsual {
-		return r.state == sqlq.JobDead && (r.marked || o.knowsOwner(g) || !o.showsConsumer(g))
-	}
-	return r.state == sqlq.JobDead && o.knowsOwner(g) && !o.showsConsumer(g)
-}
-
-// mayRedrive reports whether r may be a dead letter, and nothing shows that it could go to another queue than
-// its own.
-func (o observer) mayRedrive(r *modelRow) bool {
-	g := r.group
-	known := slices.DeleteFunc(slices.Clone(g.owners), func(owner *modelGroup) bool { return !o.knows(owner) })
-	if g.isQueue {
-		return o.mayDelete(r)
-	}
-	return r.state != moved && len(known) <= 1
-}
-
-// mayChange reports whether r has not finished, or no consumer is known to move finished rows.
-func (o observer) mayChange(r *modelRow) bool {
-	return r.state != moved || !slices.ContainsFunc(o.groups, o.knows)
-}
-
-// mayCancel reports whether r waits for a consumer, or nothing shows that it has finished.
-func (o observer) mayCancel(r *modelRow) bool {
+// changes reports whether an action on the rows in a state changes r, if its filter matches r.
+func (o observer) changes(r *modelRow, state sqlq.JobState) bool {
 	g := r.group
 	switch {
 	case r.state == sqlq.JobCompleted:
-		return false
-	case r.state != moved && (g.isQueue || g.consumed):
-		return true
-	case r.state == moved:
-		return o.mayChange(r) && o.matches(g) && (!o.table.renamed || o.pattern != wildcard)
-	case g.isUsual, o.knowsOwner(g), slices.ContainsFunc(g.rows, func(r *modelRow) bool { return r.marked }):
+		return false // running it again adds a row
+	case state != sqlq.JobDead:
+		return o.factOf(r) == isJob && o.matches(g.name) && r.isIn(state)
+	case o.factOf(r) != isDeadLetter:
 		return false
 	}
-	return !o.table.renamed || o.pattern != wildcard
+	if owners := o.ownersOf(g); len(owners) > 0 {
+		return !slices.ContainsFunc(owners, func(owner *modelGroup) bool { return !o.matches(owner.name) })
+	}
+	return o.matches(strings.TrimSuffix(strings.TrimSuffix(g.name, "-dlq"), ".dead"))
 }
 
-// mustCancel reports whether cancelling all jobs of all queues in r's state includes r.
-func (o observer) mustCancel(r *modelRow) bool {
-	g := r.group
-	isPlain := !o.table.renamed && !o.table.moves && !slices.Contains(deadLikeNames, g.name)
-	mayBeDead := slices.Contains(deadLikeNames, g.name) && g.has(dueRetry)
-	awaitsHandler := o.table.FIFO && r.state == sqlq.JobRunning // the cancellation is a new row
-	return g.isQueue && !mayBeDead && !awaitsHandler && (o.knows(g) || isPlain)
-}
-
-func (g *modelGroup) has(state sqlq.JobState) bool {
-	return slices.ContainsFunc(g.rows, func(r *modelRow) bool { return r.state == state })
+// skips reports whether an action on all queues leaves out a row that may be in a state.
+func (o observer) skips(state sqlq.JobState) bool {
+	for _, r := range o.rows {
+		isNoJob := strings.HasSuffix(r.group.name, ".dead") && !o.consumes(r.group)
+		if r.state != sqlq.JobCompleted && o.factOf(r) == noFact && (state == sqlq.JobDead || !isNoJob) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasFailed reports whether r waits for another attempt, if its group is a queue.
 func (r *modelRow) hasFailed() bool { return r.state == sqlq.JobRetrying || r.state == dueRetry }
 
-// isIn reports whether r has a state, if its group is a queue.
+// isIn reports whether r has a state, if its group is a queue. A dead letter or a moved row is then due.
 func (r *modelRow) isIn(state sqlq.JobState) bool {
-	return r.state == state || r.state == dueRetry && state == sqlq.JobReady
+	if r.state == dueRetry || r.state == moved || r.state == sqlq.JobDead {
+		return state.Includes(sqlq.JobReady)
+	}
+	return state.Includes(r.state)
 }

@@ -163,22 +163,19 @@ func (o observer) checkAction(a modelAction, c choice) {
 }
 
 func (o observer) checkChanged(what string, a modelAction, c choice, changed []string) {
-	coversAll := c.group == nil && c.pattern == wildcard
 	for id, r := range o.rows {
-		var may, must bool
+		may := o.changes(r, c.state)
+		// A row in flight is not deleted or redriven, and in a FIFO table its cancellation is a new row.
+		must := may && (r.state != sqlq.JobRunning || c.state != sqlq.JobDead && !o.table.FIFO)
 		switch {
+		case c.group != nil && c.state == sqlq.JobDead: // the operator has named it
+			may, must = r.group != c.group && (!r.group.isQueue || !o.consumes(r.group)), false
 		case c.group != nil:
-			may = r.group == c.group || !r.group.isQueue || c.state == sqlq.JobDead && o.mayDelete(r)
-		case a.ask == deleting.ask:
-			may = o.mayDelete(r)
-			must = coversAll && o.mustDelete(r)
-		case a.ask == cancelling.ask:
-			may = o.mayCancel(r)
-			must = coversAll && o.mustCancel(r) && r.isIn(c.state)
-		case a.ask == redriving.ask:
-			may = o.mayRedrive(r)
-		default:
-			may = o.mayChange(r)
+			may, must = r.group == c.group, false
+		case a.ask == redriving.ask: // the rows do not record their queue
+			must = must && len(o.ownersOf(r.group)) == 1
+		case a.ask == "run":
+			must = must && (r.state == sqlq.JobScheduled || r.state == sqlq.JobRetrying)
 		}
 		if _, isChanged := slices.BinarySearch(changed, id); isChanged {
 			require.True(o.t, may && c.selects(r), "%s of %v changed row %s of %q", what, c, id, r.group.name)
@@ -282,7 +279,8 @@ func (w *world) listedByCommand(args ...string) (ids []string) {
 	return ids
 }
 
-func (w *world) actInCommand(a modelAction, c choice) (changed []string) {
+func (o observer) actInCommand(a modelAction, c choice) (changed []string) {
+	w := o.world
 	list := []string{"dead", "list", "-each"}
 	var flags []string
 	if c.state != sqlq.JobDead {
@@ -310,7 +308,11 @@ func (w *world) actInCommand(a modelAction, c choice) (changed []string) {
 		return nil
 	}
 	ids := w.listedByCommand(append(list, flags...)...)
-	w.command(slices.Concat(change, flags)...)
+	result := w.command(slices.Concat(change, flags)...)
+	if c.group == nil && c.pattern == wildcard {
+		require.Equal(w.t, o.skips(c.state), strings.Contains(result.errs, `" skipped: `), "%s of %v: %s", a.ask, c, result.errs)
+		require.True(w.t, result.code != exitOK || !o.skips(c.state), "%s of %v skipped a group, but succeeded", a.ask, c)
+	}
 	changed, _ = w.undo()
 	require.Subset(w.t, ids, changed, "the command's %s changed unlisted %v", a.ask, c)
 	counted := decodeAll[struct{ Matched int }](w.t, dry.out)[0].Matched
@@ -367,7 +369,7 @@ func (w *world) checkCauseRow(ui http.Handler, query string, row *regexp.Regexp)
 		ask = choose(w.Rand, "run", cancelling.ask)
 	}
 	confirmed, changed := w.confirmAll(ui, link, ask)
-	if ask != cancelling.ask || !strings.Contains(link, "source=table+") { // cancelling across queues may skip groups
+	if !strings.Contains(link, "source=table+") { // an action across queues may skip groups
 		require.Equal(w.t, count, confirmed, "the selection of a cause: %s", link)
 	}
 	if ask == cancelling.ask {

@@ -26,7 +26,6 @@ import (
 type modelTable struct {
 	sqlq.Table
 	flags   []string // describe it to the command
-	renamed bool     // it has a column with a custom name
 	moves   bool     // its consumers move finished rows to the group sent
 }
 
@@ -42,8 +41,8 @@ func modelTables() []modelTable {
 		{Table: sqlq.Jobs("with_record", "any")},
 		{Table: sqlq.Standard("without_record", "any")},
 		{Table: sqlq.Standard("with_archive", "any"), moves: true},
-		{Table: body, flags: []string{"-column", "Payload=body"}, renamed: true},
-		{Table: state, flags: []string{"-column", "Group=state"}, renamed: true, moves: true},
+		{Table: body, flags: []string{"-column", "Payload=body"}},
+		{Table: state, flags: []string{"-column", "Group=state"}, moves: true},
 	}
 }
 
@@ -82,7 +81,6 @@ type modelGroup struct {
 	isQueue  bool
 	dead     *modelGroup   // of a queue
 	owners   []*modelGroup // of a dead-letter group
-	isUsual  bool          // a dead-letter group has its queue's name with a usual suffix
 	consumed bool
 	known    bool // the control table has its consumer
 	local    bool // the service that shows the UI consumes it
@@ -159,7 +157,6 @@ func (w *world) chooseGroups() {
 		q.consumed = true
 		q.dead = w.group(choose(w.Rand, q.name+".dead", q.name+".dead", q.name+"-dlq", q.name+".failed", "review", "review", w.groups[0].name+".dead"))
 		q.dead.owners = append(q.dead.owners, q)
-		q.dead.isUsual = !strings.HasSuffix(q.dead.name, "failed") && q.dead.name != "review"
 		q.dead.consumed = w.oneIn(3)
 	}
 	for _, g := range w.groups {
@@ -185,10 +182,6 @@ func (w *world) chooseRows(g *modelGroup) {
 	}
 	if g.isQueue {
 		w.addRows(g, w.IntN(7), append(handled, sqlq.JobReady, sqlq.JobScheduled, sqlq.JobRetrying)...)
-		return
-	}
-	// The command would list such an owner both as a queue and as dead letters. An example covers that.
-	if owner := g.owners[0]; g.isUsual && strings.HasSuffix(owner.name, deadSuffix) && !owner.known {
 		return
 	}
 	w.addRows(g, w.IntN(5), sqlq.JobDead)

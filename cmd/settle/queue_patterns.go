@@ -24,11 +24,11 @@ func (s *shell) tableGroups(ctx context.Context, b sqlq.Browser) (found tableSel
 	d := &triage.Directory{Control: ctl}
 	groups, err := d.List(ctx, b)
 	for _, g := range groups {
-		found.filter.Listed = append(found.filter.Listed, tablejobs.Entry(g))
+		found.listed = append(found.listed, tablejobs.Entry(g))
 	}
 	found.filter.Groups = d.Groups(ctx, b)
 	found.unread = cmp.Or(unread, d.Err)
-	found.reader = tablejobs.SurveyorOf(b)
+	found.reader = tablejobs.ReaderOf(b)
 	return found, err
 }
 
@@ -36,8 +36,9 @@ func (s *shell) tableGroups(ctx context.Context, b sqlq.Browser) (found tableSel
 type tableSelection struct {
 	*sqlBackend
 	filter tablejobs.Filter
-	reader tablejobs.Surveyor // nil if the table has no Group column
-	unread error              // why the control table could not be read
+	listed tablejobs.List
+	reader tablejobs.Reader // nil if the table has no Group column
+	unread error            // why the control table could not be read
 }
 
 // selectInTable resolves -queue, which selects all queues if it is not set. A pattern may begin with the
@@ -51,32 +52,35 @@ func (s *shell) selectInTable(ctx context.Context, t *sqlBackend, b sqlq.Browser
 	if !s.coversSeveral() {
 		return &in, nil
 	}
-	for _, given := range s.args.patterns {
-		pattern, matches := in.resolve(given, isDead)
-		if !matches {
-			pattern, matches = in.resolve(s.plainPattern(given), isDead)
+	for _, pattern := range s.args.patterns {
+		if !in.hasMatch(pattern, isDead) {
+			pattern = s.plainPattern(pattern)
 		}
-		if !matches {
+		if !in.hasMatch(pattern, isDead) {
 			if err := s.checkUnmatched(ctx, &in, pattern); err != nil {
 				return nil, err
 			}
 		}
 		in.filter.Queues = append(in.filter.Queues, pattern)
-		if pattern != given && pattern != s.plainPattern(given) {
-			in.filter.GivenGroups = append(in.filter.GivenGroups, given, s.plainPattern(given))
-		}
 	}
 	return &in, nil
 }
 
-// resolve returns a pattern as the filter takes it, and reports whether it matches a queue.
-func (in *tableSelection) resolve(pattern string, isDead bool) (_ string, matches bool) {
-	if isDead {
-		pattern = in.filter.Listed.DeadLetterPattern(pattern)
-	}
-	return pattern, slices.ContainsFunc(in.filter.Listed, func(e tablejobs.Entry) bool {
-		return tablejobs.Matches(pattern, in.nameOf(e.TableQueue)) && (!e.IsPaired() || pattern == e.Name)
+// hasMatch reports whether a pattern matches a queue of the table, or a group with its dead letters.
+func (in *tableSelection) hasMatch(pattern string, isDead bool) bool {
+	f := tablejobs.Filter{Groups: in.filter.Groups, Queues: []string{pattern}}
+	return slices.ContainsFunc(in.listed, func(e tablejobs.Entry) bool {
+		name := in.nameOf(e.TableQueue)
+		if isDead {
+			return f.SelectsDeadLettersOf(name) || f.SelectsDeadLettersIn(cmp.Or(e.DeadLetter, name))
+		}
+		return f.Selects(name) && (!e.IsPaired || f.Names(name)) || f.Names(e.DeadLetter) && in.mayBeQueue(e.DeadLetter)
 	})
+}
+
+// mayBeQueue reports whether a group has jobs if it is named, although it may be listed as dead letters.
+func (in *tableSelection) mayBeQueue(group string) bool {
+	return tablejobs.Filter{Groups: in.filter.Groups, Queues: []string{group}}.Scope(group, sqlq.JobReady).Covered != tablejobs.NoRows
 }
 
 // tableQueues returns the queues of a table that -queue selects, or all without that flag.
@@ -85,42 +89,37 @@ func (s *shell) tableQueues(ctx context.Context, t *sqlBackend, b sqlq.Browser) 
 	if err != nil {
 		return nil, err
 	}
-	return s.listedQueues(in, tablejobs.ByWildcard), nil
+	return s.listedQueues(in), nil
 }
 
-// listedQueues returns the queues that the patterns match, or only those that they name.
-func (s *shell) listedQueues(in *tableSelection, least tablejobs.Reach) (queues []triage.Group) {
-	for _, g := range in.filter.Listed {
-		reach := in.filter.Match(in.nameOf(g.TableQueue))
-		isUnsure := g.Kind == tablejobs.KindUnknown && reach == tablejobs.ByWildcard
-		switch {
-		case reach < least, g.IsPaired() && reach != tablejobs.ByName:
+// listedQueues returns the queues that the patterns match.
+func (s *shell) listedQueues(in *tableSelection) (queues []triage.Group) {
+	for _, g := range in.listed {
+		if in.filter.Names(g.DeadLetter) && g.Kind != tablejobs.KindDead && in.mayBeQueue(g.DeadLetter) {
+			if _, isListed := in.listed.Find(g.DeadLetter); !isListed {
+				queues = append(queues, triage.Group{TableQueue: sqlq.TableQueue{Name: g.DeadLetter}})
+			}
+		}
+		switch name := in.nameOf(g.TableQueue); {
+		case g.Kind == tablejobs.KindDead && in.filter.Names(name):
+			s.warnOfDeadGroup(name)
+			g = tablejobs.Entry{TableQueue: sqlq.TableQueue{Name: name}}
+		case g.IsPaired, !in.filter.Selects(name):
 			continue
-		case isUnsure && g.Hidden:
-			s.skipGroup(g.Name, mayHaveFinished)
-			continue
-		case isUnsure && g.DeadLetter == "":
-			s.note("warning: no consumer of group %q is known, so its rows may have finished", g.Name)
-		case g.Kind == tablejobs.KindDead && reach == tablejobs.ByName:
-			s.warnOfDeadGroup(g.Name)
-			g = tablejobs.Entry{TableQueue: sqlq.TableQueue{Name: g.Name}}
+		case g.Kind == tablejobs.KindUnknown && !in.filter.Names(name):
+			s.note("warning: no consumer of group %q is recorded, so its rows may have finished", name)
 		}
 		queues = append(queues, triage.Group(g))
 	}
 	return queues
 }
 
-// Why a pattern skips a group, and how to include it.
-var (
-	mayHaveFinished = "no consumer is known, so its rows may have finished; name it to include it"
-	mayBeDead       = tablejobs.SparedReason(sqlq.JobReady) + "; name it to include it"
-	mayBeWaiting    = tablejobs.SparedReason(sqlq.JobDead) + "; if they are dead letters, pass the group as the argument"
-)
-
-// skipGroup reports a group that a pattern matches, but does not cover.
-func (s *shell) skipGroup(name, why string) {
-	s.skippedGroups = append(s.skippedGroups, name)
-	s.note("group %q skipped: %s", name, why)
+// skipGroup reports a group that a change leaves out. The command then exits with exitPartial.
+func (s *shell) skipGroup(skip tablejobs.Skip) {
+	if !slices.Contains(s.skippedGroups, skip.Group) {
+		s.skippedGroups = append(s.skippedGroups, skip.Group)
+		s.note("group %q skipped: %s; pass the group as the argument to include it", skip.Group, skip.Reason)
+	}
 }
 
 // printResult prints the result of a change as JSON.
@@ -147,7 +146,7 @@ func (s *shell) warnOfDeadGroup(name string) {
 // checkUnmatched reports a pattern that matches no queue. That is not always an error, because a table
 // does not list an empty queue.
 func (s *shell) checkUnmatched(ctx context.Context, in *tableSelection, pattern string) error {
-	if queue := in.filter.Listed.QueueWith(pattern); queue != "" {
+	if queue := in.listed.QueueWith(pattern); queue != "" {
 		return usageErrorf("%q is the dead-letter queue of %q; pass the name of that queue to -queue", pattern, queue)
 	}
 	if !strings.Contains(pattern, wildcard) && in.table.Group != "" {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
@@ -19,8 +20,7 @@ import (
 // This file selects the jobs and dead letters that -queue covers. Package tablejobs decides, as it does
 // for the web UI.
 
-// selectInQueues selects the jobs of a change in the queues of -queue. A group that is named is treated
-// as if it were the argument.
+// selectInQueues selects the jobs of a change in the queues of -queue.
 func (s *shell) selectInQueues(ctx context.Context, cmd *cli.Command, to jobChange) (c changeSelection, err error) {
 	if err = checkJobSelection(cmd, nil); err != nil {
 		return c, err
@@ -40,98 +40,43 @@ func (s *shell) selectInQueues(ctx context.Context, cmd *cli.Command, to jobChan
 	if err != nil {
 		return c, err
 	}
-	least := tablejobs.ByName
+	selectJobs := s.byPattern(in, b)
 	if in.reader == nil { // the table is one queue
-		least = tablejobs.ByWildcard
-	}
-	var selectors []jobSelector
-	for _, q := range in.open(b, s.listedQueues(in, least)...) {
-		selectors = append(selectors, q.selectJobs)
-	}
-	if in.reader != nil && slices.ContainsFunc(in.filter.Queues, func(pattern string) bool { return strings.Contains(pattern, wildcard) }) {
-		consumed, err := s.coverJobs(ctx, in, to.Action)
-		if err != nil {
-			return c, err
+		queues := in.open(b, s.listedQueues(in)...)
+		if len(queues) == 0 {
+			return c, nil
 		}
-		for _, q := range in.open(b, consumed...) {
-			selectors = append(selectors, q.selectJobs)
-		}
-		selectors = append(selectors, in.byPattern(b))
+		selectJobs = queues[0].selectJobs
 	}
 	_, end := s.progress("selecting", 0)
 	defer end()
-	for _, selectJobs := range selectors {
-		found, err := selectInStates(ctx, f, states, selectJobs)
-		if err != nil {
-			return c, err
-		}
-		c.jobs = append(c.jobs, found...)
+	if c.jobs, err = selectInStates(ctx, f, states, selectJobs); err != nil {
+		return c, err
 	}
 	slices.SortStableFunc(c.jobs, func(a, b selectedJobs) int { return cmp.Compare(a.queue.name, b.queue.name) })
 	return c, nil
 }
 
-// coverJobs prepares the filter for an action, and reports the rows that the action skips. It returns the
-// dead-letter groups that the action covers as queues.
-func (s *shell) coverJobs(ctx context.Context, in *tableSelection, action sqlq.JobAction) (consumed []triage.Group, err error) {
-	in.filter = in.filter.ForJobs(action)
-	groups, err := in.reader.Survey(ctx, in.filter)
-	if err != nil {
-		return nil, err
-	}
-	for _, g := range groups {
-		switch scope := in.filter.Scope(g, sqlq.JobReady); {
-		case scope == tablejobs.Skipped:
-			s.skipGroup(g.Name, mayHaveFinished)
-		case scope == tablejobs.Spared:
-			s.skipGroup(g.Name, mayBeDead)
-		case scope == tablejobs.Outside, in.filter.Match(g.Name) == tablejobs.ByName:
-		case g.Kind == tablejobs.KindDead:
-			s.warnOfDeadGroup(g.Name)
-			consumed = append(consumed, triage.Group{TableQueue: sqlq.TableQueue{Name: g.Name}})
-		case g.HasDeadLetters():
-			n, err := in.countDeadLetters(ctx, g.Name)
-			if err != nil {
-				return nil, err
-			}
-			s.note("group %q: %s skipped; name the group to include them", g.Name, deadLetters(n))
-		}
-	}
-	return consumed, nil
-}
-
-// byPattern selects the jobs of the groups that a pattern matches, and that none names.
-func (in *tableSelection) byPattern(b sqlq.Browser) jobSelector {
+// byPattern selects the jobs of the groups that the patterns cover.
+func (s *shell) byPattern(in *tableSelection, b sqlq.Browser) jobSelector {
 	return func(ctx context.Context, f sqlq.JobFilter) (selected []selectedJobs, err error) {
 		filter := in.filter
 		filter.JobFilter = f
-		filter.Listed = nil // the consumed dead-letter groups have their own selectors
-		filter.Queues = slices.DeleteFunc(slices.Clone(filter.Queues), func(pattern string) bool { return !strings.Contains(pattern, wildcard) })
-		parts, err := in.reader.Select(ctx, filter)
+		filter.Changes = true
+		parts, skipped, err := in.reader.Select(ctx, filter)
+		for _, skip := range skipped {
+			s.skipGroup(skip)
+		}
 		for _, part := range parts {
-			if in.filter.Match(part.Group) != tablejobs.ByName {
-				q := &jobQueue{Browser: b.WithQueue(part.Group), sqlBackend: in.sqlBackend, name: part.Group}
-				selected = append(selected, selectedJobs{q, f.State, part.IDs})
-			}
+			q := &jobQueue{Browser: b.WithQueue(part.Group), sqlBackend: in.sqlBackend, name: part.Group}
+			selected = append(selected, selectedJobs{q, f.State, part.IDs})
 		}
 		return selected, err
 	}
 }
 
-// countDeadLetters counts the dead letters in a group that has jobs too.
-func (in *tableSelection) countDeadLetters(ctx context.Context, group string) (n int, err error) {
-	filter := tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}, Groups: in.filter.Groups, Queues: []string{group}}
-	parts, err := in.reader.Select(ctx, filter)
-	for _, part := range parts {
-		if part.Group == group {
-			n += len(part.IDs)
-		}
-	}
-	return n, err
-}
-
 // addDeadOfQueues adds a part for each queue that -queue selects and that has dead letters.
-func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadScope, why tablejobs.Purpose) error {
+func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadScope, changes bool) error {
 	t, isDatabase := d.server.(*sqlBackend)
 	if !isDatabase {
 		return usageErrorf("-queue needs a queue table; on a broker, run the command once for each dead-letter queue")
@@ -144,14 +89,13 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 	if err != nil {
 		return err
 	}
-	in.filter.Purpose = why
-	in.filter.HasDestination = cmd.IsSet("to")
+	in.filter.Changes = changes
 	d.name = fmt.Sprintf("table %q", s.queueTable())
-	if d.byQueue, err = s.deadGroups(ctx, cmd, in, d.deadSelection); err != nil {
+	if d.byQueue, err = s.deadGroups(ctx, in, d.deadSelection); err != nil {
 		return err
 	}
-	for _, q := range in.filter.Listed {
-		if name := t.nameOf(q.TableQueue); strings.HasPrefix(q.DeadLetter, tablePrefix) && in.filter.Match(name) != tablejobs.Unmatched {
+	for _, q := range in.listed {
+		if name := t.nameOf(q.TableQueue); strings.HasPrefix(q.DeadLetter, tablePrefix) && in.filter.SelectsDeadLettersOf(name) {
 			d.byQueue = append(d.byQueue, d.partIn(q.DeadLetter, name, q.Name))
 		}
 	}
@@ -160,7 +104,8 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 		if part.queue, err = s.deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
 			return err
 		}
-		part.filter.From = "" // it stands only for the origin of the rows that record none
+		part.queue.(*checkedQueue).allowLive = true // the stored facts have decided
+		part.filter.From = ""                       // it stands only for the origin of the rows that record none
 	}
 	return nil
 }
@@ -174,31 +119,58 @@ func (c deadSelection) partIn(dlq, name, from string) *deadSelection {
 }
 
 // deadGroups returns a part of a selection for each group whose dead letters the patterns cover.
-func (s *shell) deadGroups(ctx context.Context, cmd *cli.Command, in *tableSelection, whole deadSelection) (parts []*deadSelection, err error) {
+func (s *shell) deadGroups(ctx context.Context, in *tableSelection, whole deadSelection) (parts []*deadSelection, err error) {
 	if in.reader == nil {
 		return nil, nil
 	}
-	groups, err := in.reader.Survey(ctx, in.filter)
-	if err != nil {
-		return nil, err
+	filter := in.filter
+	filter.State = sqlq.JobDead
+	var groups []tablejobs.Group
+	var selected []tablejobs.Part
+	var skipped []tablejobs.Skip
+	if filter.Changes {
+		selected, skipped, err = in.reader.Select(ctx, filter)
+	} else {
+		groups, err = in.reader.Survey(ctx, filter)
+	}
+	for _, skip := range skipped {
+		s.skipGroup(skip)
 	}
 	for _, g := range groups {
-		if in.filter.Doubts(g, sqlq.JobDead) {
-			s.note("warning: group %q is included, but %s", g.Name, tablejobs.DoubtReason(sqlq.JobDead))
-		}
-		switch scope, owners := in.filter.Scope(g, sqlq.JobDead), in.filter.Sharing(g.Name); {
-		case scope == tablejobs.Covered && len(in.filter.Owners[g.Name]) > 1:
-			parts = append(parts, whole.partIn(g.Name, g.ListedAs, triage.UnknownOrigin))
-		case scope == tablejobs.Covered:
-			parts = append(parts, whole.partIn(g.Name, g.ListedAs, in.filter.Origin(g.Name)))
-		case scope != tablejobs.Spared:
-		case owners == nil:
-			s.skipGroup(g.Name, mayBeWaiting)
+		switch scope := filter.Scope(g.Name, sqlq.JobDead); {
+		case scope.Skipped&g.Rows != tablejobs.NoRows:
+			s.note("group %q is not listed: %s; pass the group as the argument to list it", g.Name, scope.Reason)
+		case scope.Covered&g.Rows == tablejobs.NoRows:
+		case scope.Covered == tablejobs.AllRows:
+			selected = append(selected, tablejobs.Part{Group: g.Name})
 		default:
-			s.skipGroup(g.Name, fmt.Sprintf("the queues %q share it; pass the group as the argument", owners))
+			filter := filter
+			filter.Queues = []string{g.Name}
+			marked, _, err := in.reader.Select(ctx, filter)
+			if err != nil {
+				return nil, err
+			}
+			selected = append(selected, slices.DeleteFunc(marked, func(p tablejobs.Part) bool { return p.Group != g.Name })...)
 		}
 	}
-	return parts, nil
+	for _, found := range selected {
+		from := filter.Origin(found.Group)
+		if len(filter.Owners[found.Group]) > 1 {
+			from = triage.UnknownOrigin
+		}
+		isSelected := make(map[string]bool, len(found.IDs))
+		for _, id := range found.IDs {
+			isSelected[id] = true
+		}
+		part := whole.partIn(found.Group, cmp.Or(in.listed.QueueWith(found.Group), found.Group), from)
+		if found.IDs != nil {
+			part.filter.Only = func(l *deadletter.Letter) bool {
+				return isSelected[l.ID] && (whole.filter.Only == nil || whole.filter.Only(l))
+			}
+		}
+		parts = append(parts, part)
+	}
+	return parts, err
 }
 
 // forgetSharedOrigin keeps a redrive of the group in the argument from inferring a queue from the group's name,

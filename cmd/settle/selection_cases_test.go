@@ -193,7 +193,7 @@ func TestDeadList_SkipsALiveGroupWithACustomName(t *testing.T) {
 	s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
 	assert.Equal(t, []string{"orders"}, s.origins("dead list -each -queue *"))
 
-	parts, err := s.orders.TableJobs().Select(t.Context(), tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}})
+	parts, _, err := s.orders.TableJobs().Select(t.Context(), tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}})
 	require.NoError(t, err)
 	assert.Len(t, parts, 2, "the command of an earlier release spares these rows when it cancels")
 	redriven := s.run("dead redrive -all -queue *")

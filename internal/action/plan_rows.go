@@ -150,19 +150,13 @@ func (f *finder) searchIn(ctx context.Context, filter sqlq.JobFilter, stay sqlq.
 	if f.More {
 		return nil
 	}
-	if s.Table != nil {
-		skipped, err := s.skipped(ctx, filter, f.change)
-		if err != nil {
-			return err
-		}
-		f.Skipped = append(f.Skipped, skipped...)
-	}
 	if f.isPortable() {
 		filter.AsOf = f.Bounds.AsOf
-		page, err := s.firstPage(ctx, filter, f.change, f.review.Preview)
+		page, err := s.firstPage(ctx, filter, f.review.Preview)
 		if err != nil {
 			return err
 		}
+		f.Skipped = append(f.Skipped, page.Skipped...)
 		for _, job := range page.Jobs {
 			f.addJob(job, stay)
 		}
@@ -174,7 +168,8 @@ func (f *finder) searchIn(ctx context.Context, filter sqlq.JobFilter, stay sqlq.
 			return nil
 		}
 	}
-	parts, err := s.selectAll(ctx, filter, f.change)
+	parts, skipped, err := s.selectAll(ctx, filter)
+	f.Skipped = append(f.Skipped, skipped...)
 	if err != nil && f.isPortable() && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		f.More = true
 		return nil
@@ -186,10 +181,10 @@ func (f *finder) searchIn(ctx context.Context, filter sqlq.JobFilter, stay sqlq.
 }
 
 // firstPage returns up to maxIDs of the rows that match a filter.
-func (s Selection) firstPage(ctx context.Context, f sqlq.JobFilter, c Change, preview int) (tablejobs.Page, error) {
+func (s Selection) firstPage(ctx context.Context, f sqlq.JobFilter, preview int) (tablejobs.Page, error) {
 	preview = max(preview, 1)
 	if s.Table != nil {
-		return s.Table.reader().Page(ctx, s.tableFilter(f, c), "", maxIDs, preview)
+		return s.Table.reader().Page(ctx, s.tableFilter(f), "", maxIDs, preview)
 	}
 	found, err := s.Queue.Jobs(ctx, sqlq.JobQuery{JobFilter: f, Limit: maxIDs, Preview: preview, Timeout: firstPageTime})
 	page := tablejobs.Page{Next: found.Next, AsOf: found.AsOf}
@@ -200,12 +195,12 @@ func (s Selection) firstPage(ctx context.Context, f sqlq.JobFilter, c Change, pr
 }
 
 // selectAll returns the IDs of all rows that match a filter.
-func (s Selection) selectAll(ctx context.Context, f sqlq.JobFilter, c Change) ([]tablejobs.Part, error) {
+func (s Selection) selectAll(ctx context.Context, f sqlq.JobFilter) ([]tablejobs.Part, []Skip, error) {
 	if s.Table != nil {
-		return s.Table.reader().Select(ctx, s.tableFilter(f, c))
+		return s.Table.reader().Select(ctx, s.tableFilter(f))
 	}
 	ids, err := s.Queue.SelectJobs(ctx, f)
-	return []tablejobs.Part{{IDs: ids}}, err
+	return []tablejobs.Part{{IDs: ids}}, nil, err
 }
 
 // stateReader is a queue of package sqlq. It reads the rows of any group of its table.

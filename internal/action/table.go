@@ -1,7 +1,6 @@
 package action
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/settlemq/settle/deadletter"
@@ -23,12 +22,9 @@ type Table struct {
 }
 
 // Skip is a group that a pattern matches, but that a plan does not cover.
-type Skip struct {
-	Group  string
-	Reason string
-}
+type Skip = tablejobs.Skip
 
-func (t *Table) reader() tablejobs.Surveyor { return tablejobs.SurveyorOf(t.Jobs) }
+func (t *Table) reader() tablejobs.Reader { return tablejobs.ReaderOf(t.Jobs) }
 
 func (t *Table) queue(name string) sqlq.Browser {
 	if q, ok := t.Consumers[name]; ok {
@@ -58,31 +54,6 @@ func (t *Table) DeadLetters(queue, group string) deadletter.Queue {
 }
 
 // tableFilter returns the rows of Table that a change covers among those of a filter.
-func (s Selection) tableFilter(f sqlq.JobFilter, c Change) tablejobs.Filter {
-	filter := tablejobs.Filter{
-		JobFilter: f, Since: s.Since, Until: s.Until, IDs: s.IDs, Groups: s.Table.Groups, Queues: s.Table.Queues,
-		Purpose: tablejobs.Changing, HasDestination: c.To != "",
-	}
-	if c.Kind.Destroys() {
-		filter.Purpose = tablejobs.Destroying
-	}
-	return filter
-}
-
-// skipped returns the groups of Table that a change leaves alone.
-func (s Selection) skipped(ctx context.Context, f sqlq.JobFilter, c Change) (all []Skip, err error) {
-	filter := s.tableFilter(f, c)
-	groups, err := s.Table.reader().Survey(ctx, filter)
-	for _, g := range groups {
-		switch scope, owners := filter.Scope(g, f.State), filter.Sharing(g.Name); {
-		case scope == tablejobs.Skipped:
-			all = append(all, Skip{g.Name, "no consumer is known, so its rows may have finished"})
-		case scope != tablejobs.Spared:
-		case owners != nil && f.State == sqlq.JobDead:
-			all = append(all, Skip{g.Name, fmt.Sprintf("the queues %q share it", owners)})
-		default:
-			all = append(all, Skip{g.Name, tablejobs.SparedReason(f.State)})
-		}
-	}
-	return all, err
+func (s Selection) tableFilter(f sqlq.JobFilter) tablejobs.Filter {
+	return tablejobs.Filter{JobFilter: f, Since: s.Since, Until: s.Until, IDs: s.IDs, Groups: s.Table.Groups, Queues: s.Table.Queues, Changes: true}
 }

@@ -3,37 +3,24 @@ package tablejobs
 import (
 	"cmp"
 	"regexp"
+	"slices"
 )
 
-// Kind is what a group of a table holds.
-type Kind int
+// DeadSuffix, appended to a queue's name, is the name of its default dead-letter group.
+const DeadSuffix = ".dead"
 
-// The kinds of groups.
-const (
-	KindQueue   Kind = iota // jobs that wait for a consumer
-	KindDead                // dead letters
-	KindUnknown             // rows of a custom table that may have finished, such as those in the state "sent"
-)
-
-// Groups is what is known about the groups of one table, apart from their rows. The zero value describes a
-// standard table whose consumers are unknown.
+// Groups is what the control table and this process have recorded about the groups of one table.
 type Groups struct {
-	// Table is the name of the table. In Named, it stands for any queue.
-	Table string
-	// HasFinalState reports that the table has the job record, which marks dead letters.
-	HasFinalState bool
-	// Custom reports that the Group column may hold a row's state instead of its queue.
-	Custom bool
-	// MovesRows reports that the SQL of a consumer is known to use it so.
-	MovesRows bool
-	// Consumed has the groups that this process consumes. Used also has those that any other has consumed.
-	Consumed, Used map[string]bool
-	// Named has the groups that the program has passed as queues.
-	Named map[string]bool
-	// DeadLetters maps each dead-letter group of this process to one of its queues.
-	DeadLetters map[string]string
-	// Owners has the queues of any process that dead-letter into each group.
+	// Consumed has the groups that a process has consumed.
+	Consumed map[string]bool
+	// Declared has the groups that a program has opened as queues, without consuming them.
+	Declared map[string]bool
+	// Owners has the sorted queues that dead-letter into each group.
 	Owners map[string][]string
+	// HasRecord reports that the table has the job record. A [Reader] checks the table's columns instead.
+	HasRecord bool
+	// MovesRows reports that the SQL of a consumer moves finished rows to another group, such as "sent".
+	MovesRows bool
 }
 
 var deadName = regexp.MustCompile(`(?s)^(.+)[-._](?i:dead|dlq)$`)
@@ -46,18 +33,21 @@ func QueueByName(group string) (queue string, ok bool) {
 	return "", false
 }
 
-// Kind returns what a group holds. marked reports that its rows look like dead letters; see
-// [Reader.HoldsDeadLetters].
-func (g Groups) Kind(group string, marked bool) Kind {
-	return g.Classify(map[string]Signs{group: {Dead: marked}})[0].Kind
+// Origin returns the queue that the dead letters of a group are listed under. It is empty if that is
+// unknown, or if several queues share a group that is named after none of them.
+func (g Groups) Origin(group string) string {
+	queue, _ := QueueByName(group)
+	switch owners := g.Owners[group]; {
+	case len(owners) == 1:
+		return owners[0]
+	case len(owners) == 0 || slices.Contains(owners, queue):
+		return queue
+	}
+	return ""
 }
 
-// QueueOf is like [Groups.Origin], but never returns "". It prefers a queue of this process, picks one of
-// the queues that share a group, and returns the group itself if none is known.
+// QueueOf is like [Groups.Origin], but never returns "". It picks one of the queues that share a group,
+// and returns the group itself if none is known.
 func (g Groups) QueueOf(group string) string {
-	var anyOwner string
-	if owners := g.Owners[group]; len(owners) > 0 {
-		anyOwner = owners[0]
-	}
-	return cmp.Or(g.DeadLetters[group], g.Origin(group), anyOwner, group)
+	return cmp.Or(g.Origin(group), cmp.Or(g.Owners[group]...), group)
 }

@@ -4,12 +4,47 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file turns classified groups into a list of queues.
+// This file turns the groups of a table into a list of queues. No action depends on that list.
+
+// Kind is how a list of queues shows a group.
+type Kind int
+
+// The kinds of groups.
+const (
+	KindQueue   Kind = iota
+	KindDead         // dead letters
+	KindUnknown      // a queue, or the rows that a consumer's SQL has moved to a group such as "sent"
+)
+
+// Group is a group that has rows.
+type Group struct {
+	Name string
+	Kind Kind
+	Rows Rows // the sets in which unfinished rows were found
+}
+
+// Group describes a group in which some rows were found.
+func (g Groups) Group(name string, found Rows) Group {
+	group := Group{Name: name, Rows: found}
+	if dead := g.deadLetters(name); dead == AllRows || dead == Marked && found == Marked {
+		group.Kind = KindDead
+	} else if g.MovesRows && !g.isRecorded(name) {
+		group.Kind = KindUnknown
+	}
+	return group
+}
+
+// NeedsSurvey reports whether a list of queues depends on the rows of a group, or on whether the queue that
+// it is named after has any.
+func (g Groups) NeedsSurvey(name string) bool {
+	queue, hasName := QueueByName(name)
+	dead := g.deadLetters(name)
+	return dead == Marked || hasName && (dead == NoRows || g.Origin(name) != queue)
+}
 
 // Entry is a group of a table that has rows, or whose dead-letter queue has.
 type Entry struct {
@@ -20,30 +55,31 @@ type Entry struct {
 	// Origin is the queue that the dead letters of KindDead came from. It is empty if that is unknown,
 	// or if several queues share the group.
 	Origin string
-	// Hidden reports that a list of queues omits the group. A group of KindDead is then the DeadLetter
-	// of its origin. One of KindUnknown may be a queue without workers, so it is omitted only if the table
-	// has a known queue, and SQL that moves finished rows.
-	Hidden bool
+	// IsPaired reports that the group is the DeadLetter of its origin, which stands for it in the list.
+	IsPaired bool
 }
-
-// IsPaired reports whether the group holds the dead letters of a queue that stands for it.
-func (e Entry) IsPaired() bool { return e.Kind == KindDead && e.Hidden }
 
 // List is the entries of a table, sorted by name. A group that is named after its queue is only the
 // DeadLetter of that queue.
 type List []Entry
 
 // List corrects results of [sqlq.Browser.Queues], which pairs groups by their names alone.
-func (g Groups) List(found []sqlq.TableQueue, classified []Group) List {
+func (g Groups) List(found []sqlq.TableQueue, surveyed []Group) List {
 	groups := make(map[string]Group)
-	for _, one := range classified {
+	for _, one := range surveyed {
 		groups[one.Name] = one
 	}
-	deadLetters := make(map[string]string) // by entry
-	add := func(name, deadLetter string) { deadLetters[name] = cmp.Or(deadLetters[name], deadLetter) }
+	entries := make(map[string]Entry)
+	add := func(name, deadLetter string) {
+		e := Entry{TableQueue: sqlq.TableQueue{Name: name, DeadLetter: cmp.Or(entries[name].DeadLetter, deadLetter)}}
+		if e.DeadLetter == "" {
+			e.Kind = groups[name].Kind
+		}
+		entries[name] = e
+	}
 	for _, q := range found {
 		dead, isGroup := groups[q.DeadLetter]
-		if !isGroup || dead.ListedAs == q.Name {
+		if !isGroup || dead.Kind == KindDead && g.Origin(dead.Name) == q.Name {
 			add(q.Name, q.DeadLetter)
 			continue
 		}
@@ -52,36 +88,19 @@ func (g Groups) List(found []sqlq.TableQueue, classified []Group) List {
 			add(q.Name, "")
 		}
 	}
-	entries := make(map[string]Entry)
-	for name, deadLetter := range deadLetters {
-		entries[name] = g.entry(sqlq.TableQueue{Name: name, DeadLetter: deadLetter}, groups[name].Kind)
-	}
-	for name := range deadLetters {
-		dead := entries[name]
-		queue := entries[dead.Origin]
-		if dead.Origin != "" && dead.Origin == groups[name].ListedAs && queue.DeadLetter == "" {
-			queue.TableQueue = sqlq.TableQueue{Name: dead.Origin, DeadLetter: name}
-			dead.Hidden = true
-			entries[queue.Name] = queue
-			entries[name] = dead
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
+		e := entries[name]
+		if e.Kind != KindDead {
+			continue
 		}
+		e.DeadLetter = name
+		e.Origin = g.Origin(name)
+		if e.IsPaired = e.Origin != "" && entries[e.Origin].DeadLetter == ""; e.IsPaired {
+			add(e.Origin, name)
+		}
+		entries[name] = e
 	}
 	return slices.SortedFunc(maps.Values(entries), func(a, b Entry) int { return cmp.Compare(a.Name, b.Name) })
-}
-
-func (g Groups) entry(q sqlq.TableQueue, kind Kind) Entry {
-	e := Entry{TableQueue: q, Kind: kind}
-	switch {
-	case kind == KindDead && q.DeadLetter != "":
-		e.Kind = KindQueue
-	case kind == KindDead:
-		e.DeadLetter = q.Name
-		e.Origin = g.Origin(q.Name)
-	case kind == KindUnknown:
-		hasKnownQueue := len(g.Used) > 0 || len(g.Named) > 1 || len(g.Named) == 1 && !g.Named[g.Table]
-		e.Hidden = q.DeadLetter == "" && g.MovesRows && hasKnownQueue
-	}
-	return e
 }
 
 // Find returns the entry with a name.
@@ -92,12 +111,6 @@ func (l List) Find(name string) (Entry, bool) {
 	return Entry{}, false
 }
 
-// has reports whether a group is listed with a kind.
-func (l List) has(name string, kind Kind) bool {
-	e, ok := l.Find(name)
-	return ok && e.Kind == kind
-}
-
 // QueueWith returns the queue whose DeadLetter is another group, or "".
 func (l List) QueueWith(group string) string {
 	for _, e := range l {
@@ -106,26 +119,4 @@ func (l List) QueueWith(group string) string {
 		}
 	}
 	return ""
-}
-
-// DeadLetterPattern returns the pattern that selects the dead letters that a user means. The user may name
-// a dead-letter group instead of its queue, and may add or omit [DeadSuffix].
-func (l List) DeadLetterPattern(pattern string) string {
-	queue, hasSuffix := strings.CutSuffix(pattern, DeadSuffix)
-	e, isListed := l.Find(pattern)
-	switch owner := l.QueueWith(pattern); {
-	case owner != "" && (hasSuffix || !isListed || e.IsPaired()):
-		return owner
-	case isListed && e.Kind == KindDead:
-		return pattern
-	}
-	if _, isListed := l.Find(queue); isListed {
-		return queue
-	}
-	for _, e := range l { // such as all.dead for all, if other queues share it
-		if name, _ := QueueByName(e.Name); name == queue && e.Kind == KindDead && !e.IsPaired() {
-			return e.Name
-		}
-	}
-	return queue
 }

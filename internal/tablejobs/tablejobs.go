@@ -18,33 +18,21 @@ type Source interface {
 type Reader interface {
 	// Page returns up to limit jobs, the highest row id first, with bodies of up to preview bytes. after
 	// is the Next value of the previous page, or empty. The number of its statements does not depend on
-	// the number of queues. For [Listing], it reads a bounded number of rows.
+	// the number of queues. Unless the filter Changes jobs, it reads a bounded number of rows.
 	Page(ctx context.Context, f Filter, after string, limit, preview int) (Page, error)
-	// Select returns the row ids of all jobs that match, by group. It classifies groups from every row.
-	Select(ctx context.Context, f Filter) ([]Part, error)
-	// HoldsDeadLetters reports whether some of the first unfinished rows of a group have the final state
-	// dead, and none is new, delayed or in flight. It reads a bounded number of rows.
-	//
-	// Deprecated: Use [Surveyor].
-	HoldsDeadLetters(ctx context.Context, group string) (bool, error)
-}
-
-// Surveyor is a [Reader] that can classify the groups of its table.
-type Surveyor interface {
-	Reader
-	// Survey returns the groups that have rows, sorted by name. It uses only the filter's Groups, Queues
-	// and Purpose. For [Listing], it reads a bounded number of rows.
+	// Select returns the row ids of all jobs that match, by group, and the groups that it skips.
+	Select(ctx context.Context, f Filter) ([]Part, []Skip, error)
+	// Survey returns the groups that have rows, sorted by name. It reads a bounded number of rows, and
+	// only of the groups that the filter's Queues select.
 	Survey(ctx context.Context, f Filter) ([]Group, error)
 }
 
-// SurveyorOf returns the Surveyor of a queue's table, or nil if it has none.
-func SurveyorOf(table sqlq.Browser) Surveyor {
-	source, ok := table.(Source)
-	if !ok || table.Table().Group == "" {
-		return nil
+// ReaderOf returns the Reader of a queue's table, or nil if it has none.
+func ReaderOf(table sqlq.Browser) Reader {
+	if source, ok := table.(Source); ok && table.Table().Group != "" {
+		return source.TableJobs()
 	}
-	surveyor, _ := source.TableJobs().(Surveyor)
-	return surveyor
+	return nil
 }
 
 // Filter selects jobs. The embedded DeadLetter must be empty, and only Select takes an ID.
@@ -55,19 +43,12 @@ type Filter struct {
 	Since, Until time.Time
 	// IDs, if not empty, selects among these row ids.
 	IDs []string
-	// Groups decides which unfinished rows are dead letters, and which are omitted.
+	// Groups decides which unfinished rows are dead letters.
 	Groups
 	// Queues has patterns of queues, in which [Wildcard] is any text. Without any, all queues match.
 	Queues []string
-	// GivenGroups has the patterns by which the user named dead-letter groups. Queues has their queues.
-	GivenGroups []string
-	// Purpose decides which groups are skipped; see [Filter.Scope].
-	Purpose Purpose
-	// HasDestination reports that a redrive names the queue that the dead letters go to.
-	HasDestination bool
-	// Listed is set by a caller that shows one queue after another, as the command does. Patterns then cover
-	// the groups as that list shows them. It is nil for one list of the whole table.
-	Listed List
+	// Changes reports that the jobs are selected for an action, and not for a list; see [Filter.Scope].
+	Changes bool
 }
 
 // Page is one page of jobs.
@@ -76,12 +57,10 @@ type Page struct {
 	// Counts has one total for each of [sqlq.JobStates]. Only Since, Until and Queues apply to them. They
 	// are complete for a small table, and otherwise only if AtLeast is false.
 	Counts []sqlq.JobCount
-	// Skipped has the sorted groups of KindUnknown whose unfinished rows were omitted.
-	Skipped []string
-	// Spared has the sorted groups whose scope is [Spared].
-	Spared []string
-	// Doubtful has the sorted groups that [Filter.Doubts] reports.
-	Doubtful []string
+	// Skipped is sorted by group.
+	Skipped []Skip
+	// Unknown has the sorted groups of KindUnknown whose rows are listed.
+	Unknown []string
 	// The other fields are as in [sqlq.JobPage]. A first page that has stopped may also have jobs that
 	// later pages list again.
 	Scanned      int
@@ -105,3 +84,6 @@ type Part struct {
 	// Latest is when the newest of the dead letters failed. It is zero for other states.
 	Latest time.Time
 }
+
+// Skip is a group with rows that the patterns match, but that a selection leaves out.
+type Skip struct{ Group, Reason string }

@@ -212,13 +212,13 @@ func (t tableWithDue) Page(ctx context.Context, f tablejobs.Filter, after string
 }
 
 // Select implements [tablejobs.Reader].
-func (t tableWithDue) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Part, error) {
-	parts, err := t.Reader.Select(ctx, f)
+func (t tableWithDue) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Part, []tablejobs.Skip, error) {
+	parts, skipped, err := t.Reader.Select(ctx, f)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	f.JobFilter = dueFilter(f.JobFilter)
-	due, err := t.Reader.Select(ctx, f)
+	due, _, err := t.Reader.Select(ctx, f)
 	for _, part := range due {
 		if i := slices.IndexFunc(parts, func(p tablejobs.Part) bool { return p.Group == part.Group }); i >= 0 {
 			parts[i].IDs = appendNew(parts[i].IDs, part.IDs, itself)
@@ -226,5 +226,5 @@ func (t tableWithDue) Select(ctx context.Context, f tablejobs.Filter) ([]tablejo
 			parts = append(parts, part)
 		}
 	}
-	return parts, err
+	return parts, skipped, err
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -71,42 +70,32 @@ func (d *Directory) Groups(ctx context.Context, table sqlq.Browser) tablejobs.Gr
 
 // groups is like Groups, with what has been read so far.
 func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
+	t := table.Table()
 	g := tablejobs.Groups{
-		Table: table.Table().Name, HasFinalState: table.Table().FinalState != "",
-		Custom: isCustom(table.Table()), MovesRows: tablejobs.MovesRows(table.Table()),
-		Consumed: make(map[string]bool), Named: make(map[string]bool),
-		DeadLetters: make(map[string]string), Owners: make(map[string][]string),
+		Consumed: make(map[string]bool), Declared: make(map[string]bool), Owners: make(map[string][]string),
+		HasRecord: t.FinalState != "", MovesRows: tablejobs.MovesRows(t),
 	}
-	for _, q := range d.Named {
-		if isIn(table, q) {
-			g.Named[q.Table().GroupValue] = true
+	consume := func(group, deadLetter string, movesRows bool) {
+		g.Consumed[group] = true
+		g.MovesRows = g.MovesRows || movesRows
+		if deadLetter == "" || deadLetter == group || strings.HasPrefix(deadLetter, tablePrefix) {
+			return
+		}
+		if i, found := slices.BinarySearch(g.Owners[deadLetter], group); !found {
+			g.Owners[deadLetter] = slices.Insert(g.Owners[deadLetter], i, group)
 		}
 	}
-	deadLetters := make(map[string]string)
 	for group, use := range d.usesIn(table) {
-		deadLetters[group] = cmp.Or(use.DeadLetter, group+".dead")
-		g.MovesRows = g.MovesRows || use.MovesRows
+		consume(group, cmp.Or(use.DeadLetter, group+tablejobs.DeadSuffix), use.MovesRows)
 	}
 	for _, c := range d.Consumers {
-		group := c.Jobs.Table().GroupValue
-		if g.Consumed[group] || !isIn(table, c.Jobs) {
-			continue
+		if own := c.Jobs.Table(); isIn(table, c.Jobs) {
+			consume(own.GroupValue, c.DeadLetter, tablejobs.MovesRows(own))
 		}
-		g.Consumed[group] = true
-		g.Custom = g.Custom || isCustom(c.Jobs.Table())
-		g.MovesRows = g.MovesRows || tablejobs.MovesRows(c.Jobs.Table())
-		deadLetters[group] = c.DeadLetter
 	}
-	g.Used = make(map[string]bool)
-	for _, group := range slices.Sorted(maps.Keys(deadLetters)) {
-		g.Used[group] = true
-		dead := deadLetters[group]
-		if dead == "" || dead == group || strings.HasPrefix(dead, tablePrefix) {
-			continue
-		}
-		g.Owners[dead] = append(g.Owners[dead], group)
-		if g.Consumed[group] {
-			g.DeadLetters[dead] = cmp.Or(g.DeadLetters[dead], group)
+	for _, q := range d.Named {
+		if group := q.Table().GroupValue; group != t.Name && isIn(table, q) { // the table's name stands for any queue
+			g.Declared[group] = true
 		}
 	}
 	return g
@@ -136,14 +125,6 @@ func isIn(table, q sqlq.Browser) bool {
 	return sibling.Name() == q.Name() && control.NameOf(sibling) == control.NameOf(q)
 }
 
-// isCustom reports whether the table has groups, and other columns than [sqlq.Standard].
-func isCustom(t sqlq.Table) bool {
-	s := sqlq.Standard("", "any")
-	differs := func(column, standard string) bool { return column != "" && column != standard }
-	return t.Group != "" && (t.Group != s.Group || t.ID != s.ID || differs(t.Payload, s.Payload) || differs(t.Attempt, s.Attempt) ||
-		differs(t.RetryAfter, s.RetryAfter) || differs(t.LockedUntil, s.LockedUntil))
-}
-
 // Group is an entry of a list of queues.
 type Group tablejobs.Entry
 
@@ -167,10 +148,10 @@ func (d *Directory) List(ctx context.Context, table sqlq.Browser) ([]Group, erro
 func (d *Directory) Classify(ctx context.Context, table sqlq.Browser, found []sqlq.TableQueue) (all []Group, err error) {
 	g := d.groups(table)
 	names := groupNames(found)
-	if slices.ContainsFunc(names, func(name string) bool { return !g.Consumed[name] && g.DeadLetters[name] == "" }) {
+	if slices.ContainsFunc(names, func(name string) bool { return !g.Consumed[name] && len(g.Owners[name]) == 0 }) {
 		g = d.Groups(ctx, table)
 	}
-	groups, err := classify(ctx, table, g, names)
+	groups, err := surveyGroups(ctx, table, g, names)
 	for _, e := range g.List(found, groups) {
 		all = append(all, Group(e))
 	}
@@ -185,31 +166,17 @@ func groupNames(queues []sqlq.TableQueue) (names []string) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == "" || strings.HasPrefix(name, tablePrefix) })
 }
 
-// classify returns what some groups hold. It reads their rows if what is known about consumers is not enough, and
-// then omits the groups that have none. After an error, it classifies them without their rows.
-func classify(ctx context.Context, table sqlq.Browser, g tablejobs.Groups, names []string) (groups []tablejobs.Group, err error) {
+// surveyGroups describes some groups. It reads their rows if what is recorded is not enough, and then omits
+// the groups that have none. After an error, it describes them without their rows.
+func surveyGroups(ctx context.Context, table sqlq.Browser, g tablejobs.Groups, names []string) (groups []tablejobs.Group, err error) {
 	unsure := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !g.NeedsSurvey(name) })
-	if reader := tablejobs.SurveyorOf(table); reader != nil && len(unsure) > 0 {
+	if reader := tablejobs.ReaderOf(table); reader != nil && len(unsure) > 0 {
 		if groups, err = reader.Survey(ctx, tablejobs.Filter{Groups: g, Queues: unsure}); err == nil {
 			return groups, nil
 		}
 	}
-	signs := make(map[string]tablejobs.Signs)
 	for _, name := range names {
-		signs[name] = tablejobs.Signs{}
+		groups = append(groups, g.Group(name, tablejobs.NoRows))
 	}
-	return g.Classify(signs), err
-}
-
-// Shown returns the groups that a list of queues has, and the names of those that it skips.
-func Shown(all []Group) (shown []Group, skipped []string) {
-	for _, g := range all {
-		switch {
-		case !g.Hidden:
-			shown = append(shown, g)
-		case g.Kind == tablejobs.KindUnknown:
-			skipped = append(skipped, g.Name)
-		}
-	}
-	return shown, skipped
+	return groups, err
 }

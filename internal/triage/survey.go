@@ -106,8 +106,8 @@ func TableQueues(ctx context.Context, d *Directory, tables []sqlq.Browser, repor
 		for _, g := range groups {
 			jobs := b.WithQueue(g.Name)
 			switch source, ok := jobs.(settle.DepthSource); {
-			case g.Kind == tablejobs.KindDead && g.Hidden:
-			case g.Kind == tablejobs.KindDead, g.Hidden:
+			case g.IsPaired:
+			case g.Kind != tablejobs.KindQueue:
 				others = append(others, control.NameOf(jobs))
 			case ok:
 				all = append(all, control.Watched{Source: source, DeadLetter: g.DeadLetter})

@@ -72,7 +72,7 @@ func browseWaiting(t *testing.T, db *engine.Database, table sqlq.Table) {
 
 func selectInTable(t *testing.T, q *engine.Queue, f tablejobs.Filter) (ids []string) {
 	t.Helper()
-	parts, err := q.TableJobs().Select(t.Context(), f)
+	parts, _, err := q.TableJobs().Select(t.Context(), f)
 	require.NoError(t, err)
 	for _, part := range parts {
 		ids = append(ids, part.IDs...)

@@ -27,9 +27,9 @@
 //   - A window is the next 1,024 to 16,384 rows of a stream (jobs_window.go). A condition that no index
 //     serves, such as a job type, is applied to one window at a time. A rare match thus never makes a
 //     statement long, and the position advances even if nothing matches.
-//   - A survey is what one call has read about all groups of a table (jobs_table_survey.go). It samples each
-//     group's rows, so that package tablejobs can decide whether the group is a queue, holds dead letters, or
-//     must be skipped. A list of all queues then reads the chosen groups as one stream, by descending id
+//   - A survey is what one call has read about all groups of a table (jobs_table_survey.go). It counts each
+//     group's rows, up to a limit. Package tablejobs decides which rows of a group are covered or skipped.
+//     A list of all queues then reads the covered groups as one stream, by descending id
 //     (jobs_table.go). A selection for an action reads one group after the other (jobs_table_select.go).
 //
 // For example, a search for Order=10444 among ready jobs takes the stream of the highest priority. It finds

@@ -73,20 +73,23 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 		return page, err
 	}
 	began := time.Now()
-	if err := s.classify(ctx, s.maxSorted()); err != nil {
+	err = s.readGroups(ctx, s.maxSorted())
+	if err == nil && s.filter.Changes {
+		err = s.readRest(ctx)
+	}
+	if err != nil {
 		return page, err
 	}
 	if page.Counts, err = s.totals(ctx, time.Since(began)); err != nil {
 		return page, err
 	}
 	state := s.filter.State
-	page.Skipped = namesOf(slices.Concat(s.inScope(sqlq.JobReady, tablejobs.Skipped), s.inScope(state, tablejobs.Skipped)))
-	slices.Sort(page.Skipped)
-	page.Skipped = slices.Compact(page.Skipped)
-	page.Spared = namesOf(s.inScope(state, tablejobs.Spared))
-	page.Doubtful = namesOf(slices.DeleteFunc(s.wanted(), func(g tablejobs.Group) bool { return !s.filter.Doubts(g, state) }))
+	page.Skipped = s.skipped()
+	page.Unknown = slices.DeleteFunc(namesOf(s.wanted()), func(name string) bool {
+		return s.filter.Group(name, s.found(name)).Kind != tablejobs.KindUnknown
+	})
 
-	isPlain := !scan.isFiltered() && s.filter.Purpose == tablejobs.Listing
+	isPlain := !scan.isFiltered() && !s.filter.Changes
 	rows := s.listed(from, totalOf(page.Counts, state), isPlain)
 	scan.deadline = time.Now().Add(search.DefaultTimeout)
 	if from.After == nil && isPlain {
@@ -129,7 +132,7 @@ func (s *survey) selected(groups []tablejobs.Group) string {
 
 // hasState is like selected for a row t that is known to be in one of the groups.
 func (s *survey) hasState(groups []tablejobs.Group) string {
-	return allOf(s.inState(s.filter.State), s.hasMark(s.filter.State, groups...))
+	return allOf(s.inState(s.filter.State), s.inSets(groups...))
 }
 
 // listed returns the stream of a page. total is the count of its state. isPlain reports that one step
@@ -178,10 +181,10 @@ func (s *survey) heads(ctx context.Context, limit int) (ids []string, err error)
 	var queries []string
 	if s.filter.State == sqlq.JobCompleted {
 		for _, group := range groups {
-			queries = append(queries, s.d.First(s.completed(fields, group)+" ORDER BY "+s.column(schema.RoleProcessedAt)+" DESC", sampledRows))
+			queries = append(queries, s.d.First(s.completed(fields, group)+" ORDER BY "+s.column(schema.RoleProcessedAt)+" DESC", smallGroup))
 		}
 	} else {
-		queries = s.firstRows(fields, groups, sampledRows, s.dead)
+		queries = s.firstRows(fields, groups, smallGroup, s.dead)
 	}
 	queries = queries[max(len(queries)-maxHeads, 0):] // the last one has the small groups
 	text := fmt.Sprintf("SELECT %s FROM (%s) AS t WHERE t.settle_selected = 1 ORDER BY %s DESC", s.flat.Out(schema.RoleID, "t"), unionOf(queries), s.column(schema.RoleID))
@@ -198,7 +201,7 @@ func (s *survey) heads(ctx context.Context, limit int) (ids []string, err error)
 func (s *survey) fill(ctx context.Context, scan *jobSearch, from position, matches []tableMatch, limit int) ([]tableMatch, error) {
 	candidates := limit
 	if scan.isFiltered() {
-		candidates = max(limit, sampledRows)
+		candidates = max(limit, smallGroup)
 	}
 	ids, err := s.heads(ctx, candidates)
 	if err != nil {

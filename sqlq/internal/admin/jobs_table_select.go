@@ -17,21 +17,23 @@ import (
 // index ranges of one group after the other, so completed jobs do not slow down a selection of others.
 
 // Select implements [tablejobs.Reader].
-func (t TableJobs) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Part, error) {
+func (t TableJobs) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Part, []tablejobs.Skip, error) {
 	s, scan, err := t.newSearch(ctx, f)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	s.readsEveryRow = true
 	found, err := s.selectAll(ctx, scan)
 	if err != nil {
-		return nil, s.failed(fmt.Sprintf("selecting the %s jobs of all queues", f.State), err)
+		return nil, nil, s.failed(fmt.Sprintf("selecting the %s jobs of all queues", f.State), err)
 	}
-	return s.partsOf(found), nil
+	return s.partsOf(found), s.skipped(), nil
 }
 
 func (s *survey) selectAll(ctx context.Context, scan *jobSearch) (all []tableMatch, err error) {
-	if err := s.classify(ctx, s.maxSorted()); err != nil {
+	if err := s.readGroups(ctx, s.maxSorted()); err != nil {
+		return nil, err
+	}
+	if err := s.readRest(ctx); err != nil {
 		return nil, err
 	}
 	if len(s.filter.IDs) > 0 {
@@ -81,7 +83,7 @@ func (s *survey) selectIn(ctx context.Context, g tablejobs.Group) (all []tableMa
 			streams = append(streams, scan.jobs.streams(sqlq.JobReady, levels)...)
 		}
 		for _, rows := range streams {
-			rows.narrow = allOf(own.inState(state), own.hasMark(state, g))
+			rows.narrow = allOf(own.inState(state), own.inSets(g))
 			rows.args = own.args
 			rows.group = l.Out(schema.RoleGroup, "t")
 			found, err := scan.take(ctx, rows, math.MaxInt)

@@ -184,23 +184,28 @@ func (s *tableSQL) inState(state sqlq.JobState) string {
 	return where
 }
 
-// hasMark returns the condition that a row t of one of the groups is a dead letter only if those are
-// wanted. It is empty if the groups alone decide that.
-func (s *tableSQL) hasMark(state sqlq.JobState, groups ...tablejobs.Group) string {
-	var mixed []string
-	for _, g := range groups {
-		if g.Mixed {
-			mixed = append(mixed, g.Name)
+// inSets returns the condition that a row t of one of the groups is among that group's Rows. It is empty if
+// the groups alone decide that.
+func (s *tableSQL) inSets(groups ...tablejobs.Group) string {
+	var conditions []string
+	for _, set := range []tablejobs.Rows{tablejobs.Marked, tablejobs.Unmarked} {
+		names := namesOf(slices.DeleteFunc(slices.Clone(groups), func(g tablejobs.Group) bool { return g.Rows != set }))
+		if len(names) > 0 {
+			conditions = append(conditions, fmt.Sprintf("(NOT (%s) OR %s = %d)", s.inGroups(names...), s.rowSet(), set))
 		}
 	}
-	if len(mixed) == 0 || state == sqlq.JobCompleted || !s.flat.Has(schema.RoleFinalState) {
-		return ""
+	return allOf(conditions...)
+}
+
+// rowSet returns an expression for the [tablejobs.Rows] of an unfinished row t. A row that is new, delayed or
+// in flight is not marked, because a redrive by a process without the job record leaves the final state behind.
+func (s *tableSQL) rowSet() string {
+	l := s.flat
+	if !l.Has(schema.RoleFinalState) {
+		return strconv.Itoa(int(tablejobs.Unmarked))
 	}
-	operator := "<>"
-	if state == sqlq.JobDead {
-		operator = "="
-	}
-	return fmt.Sprintf("(NOT (%s) OR %s %s %d)", s.inGroups(mixed...), rowMark(s.flat), operator, markedDead)
+	unmarked := append([]string{fmt.Sprintf("COALESCE(%s, '') <> '%s'", s.column(schema.RoleFinalState), sqlq.FinalDead)}, liveConditions(l)...)
+	return fmt.Sprintf("CASE WHEN %s THEN %d ELSE %d END", strings.Join(unmarked, " OR "), tablejobs.Unmarked, tablejobs.Marked)
 }
 
 // firstOrRetry returns an expression that is 2 if a row t has spent an attempt, and otherwise 1.

@@ -17,11 +17,11 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file finds the groups of a table, and classifies them by their rows. It reads a small group whole.
+// This file finds the groups of a table, and counts their unfinished rows. It reads a small group whole.
 // Of a large one it reads the first rows, unless an action depends on the others.
 
-// sampledRows is the size of the largest small group.
-const sampledRows = 1000
+// smallGroup is the size of the largest small group.
+const smallGroup = 1000
 
 // everyRow is the limit of a read that has none.
 const everyRow = math.MaxInt
@@ -32,53 +32,35 @@ type survey struct {
 	*tableSQL
 	filter  tablejobs.Filter
 	maxRows int
-	// readsEveryRow reports that no group is classified by its first rows alone.
-	readsEveryRow bool
 
-	signs   map[string]tablejobs.Signs
+	names   []string              // of the groups, sorted
 	classes map[string][]rowClass // of the unfinished rows that were read
 	partial map[string]bool       // the groups that may have unread rows
-	groups  []tablejobs.Group
 }
 
 // rowClass is the unfinished rows of a group that are alike.
 type rowClass struct {
-	state, attempt, mark, inPeriod int64
-	n                              int
+	state, attempt, inPeriod int64
+	set                      tablejobs.Rows
+	n                        int
 }
 
-// status returns the state in which the rows are listed.
-func (c rowClass) status(g tablejobs.Group) sqlq.JobState {
-	if g.Kind == tablejobs.KindDead || g.Mixed && c.mark == markedDead {
-		return sqlq.JobDead
-	}
-	return liveStatus(sqlq.State(c.state), c.attempt)
-}
-
-var _ tablejobs.Surveyor = TableJobs{}
-
-// Survey implements [tablejobs.Surveyor].
-func (t TableJobs) Survey(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Group, error) {
+// Survey implements [tablejobs.Reader].
+func (t TableJobs) Survey(ctx context.Context, f tablejobs.Filter) (groups []tablejobs.Group, err error) {
 	s, err := t.newSurvey(ctx, f)
 	if err != nil {
 		return nil, err
 	}
 	const what = "listing the groups of the table"
-	err = s.failed(what, s.classify(ctx, 0))
-	if errors.As(err, new(*settle.ConfigError)) && f.Purpose == tablejobs.Listing && s.flat.Has(schema.RoleCause) {
+	err = s.failed(what, s.readGroups(ctx, 0))
+	if errors.As(err, new(*settle.ConfigError)) && s.flat.Has(schema.RoleCause) {
 		s.flat.Cause = "" // an account that only monitors may not read it
-		err = s.failed(what, s.classify(ctx, 0))
+		err = s.failed(what, s.readGroups(ctx, 0))
 	}
-	return s.groups, err
-}
-
-// HoldsDeadLetters implements [tablejobs.Reader].
-func (t TableJobs) HoldsDeadLetters(ctx context.Context, group string) (bool, error) {
-	if t.Queue.table.Group == "" {
-		return false, nil
+	for _, name := range s.names {
+		groups = append(groups, s.filter.Group(name, s.found(name)))
 	}
-	all, err := t.Survey(ctx, tablejobs.Filter{})
-	return slices.ContainsFunc(all, func(g tablejobs.Group) bool { return g.Name == group && g.Dead && !g.Live }), err
+	return groups, err
 }
 
 func (t TableJobs) newSurvey(ctx context.Context, f tablejobs.Filter) (*survey, error) {
@@ -96,9 +78,9 @@ func (t TableJobs) newSurvey(ctx context.Context, f tablejobs.Filter) (*survey, 
 	if l.Index, err = q.db.Dialect.Index(ctx, q.db.DB, &l); err != nil {
 		return nil, m.failed("reading the table's indexes", err)
 	}
-	s := &survey{tableSQL: newTableSQL(&l, f), filter: f, maxRows: cmp.Or(t.MaxRows, maxDepth), readsEveryRow: f.Purpose != tablejobs.Listing}
+	f.HasRecord = l.Has(schema.RoleFinalState) // the table may predate its description
+	s := &survey{tableSQL: newTableSQL(&l, f), filter: f, maxRows: cmp.Or(t.MaxRows, maxDepth)}
 	s.jobs = q.jobsIn(s.flat, f.State)
-	s.signs = make(map[string]tablejobs.Signs)
 	s.classes = make(map[string][]rowClass)
 	s.partial = make(map[string]bool)
 	return s, nil
@@ -109,34 +91,39 @@ func (q *Queue) jobsIn(l *schema.Layout, state sqlq.JobState) *jobs {
 	return &jobs{messages: &messages{q: q, l: l, dead: state == sqlq.JobDead, details: detailFields(l)}, l: l}
 }
 
-// classify sets s.groups. It reads the rows of those that the filter's patterns may match. The large ones
-// share a budget of rows, but each gets at least sampledRows.
-func (s *survey) classify(ctx context.Context, budget int) error {
+// readGroups finds the groups, and reads the rows of those that the filter's patterns select. The large ones
+// share a budget of rows, but each gets at least smallGroup.
+func (s *survey) readGroups(ctx context.Context, budget int) error {
 	if err := s.findGroups(ctx); err != nil {
 		return err
 	}
-	matched := slices.DeleteFunc(slices.Sorted(maps.Keys(s.signs)), func(group string) bool { return !s.filter.MayMatch(group) })
-	if err := s.findCompleted(ctx, matched); err != nil {
-		return err
-	}
-	s.groups = s.filter.Classify(s.signs)
-	err := s.readClasses(ctx, matched, max(budget/max(len(s.partial), 1), sampledRows))
-	if err != nil || !s.readsEveryRow {
-		return err
-	}
-	unsure := slices.DeleteFunc(matched, func(group string) bool { return !s.partial[group] || !s.filter.NeedsRows(group, s.signs) })
+	selected := slices.DeleteFunc(slices.Clone(s.names), func(group string) bool {
+		return !s.filter.Selects(group) && !s.filter.SelectsDeadLettersIn(group)
+	})
+	return s.readClasses(ctx, selected, max(budget/max(len(s.partial), 1), smallGroup))
+}
+
+// readRest finishes reading the large groups in which a set of rows that the filter covers or skips may still
+// be found.
+func (s *survey) readRest(ctx context.Context) error {
+	state := s.filter.State
+	unsure := slices.DeleteFunc(slices.Clone(s.names), func(group string) bool {
+		scope := s.filter.Scope(group, state)
+		isMissing := func(rows tablejobs.Rows) bool { return rows != tablejobs.NoRows && !s.has(group, rows, state) }
+		return !s.partial[group] || !isMissing(scope.Covered) && !isMissing(scope.Skipped)
+	})
 	return s.readClasses(ctx, unsure, everyRow)
 }
 
-// findGroups adds every group to s.signs, and the large ones to s.partial.
+// findGroups sets s.names, and adds the large groups to s.partial.
 func (s *survey) findGroups(ctx context.Context) error {
-	return s.query(ctx, s.listGroups(sampledRows), nil, func(rows driver.Rows) error {
+	return s.query(ctx, s.listGroups(smallGroup), nil, func(rows driver.Rows) error {
 		var group string
 		var isLarge sql.NullInt64
 		if err := rows.Scan(&group, &isLarge); err != nil || group == "" {
 			return err
 		}
-		s.signs[group] = tablejobs.Signs{}
+		s.add(group)
 		if isLarge.Valid {
 			s.partial[group] = true
 		}
@@ -144,33 +131,13 @@ func (s *survey) findGroups(ctx context.Context) error {
 	})
 }
 
-// findCompleted sets Signs.Completed where it matters.
-func (s *survey) findCompleted(ctx context.Context, among []string) error {
-	if !s.flat.Has(schema.RoleProcessedAt) {
-		return nil
+func (s *survey) add(group string) {
+	if i, found := slices.BinarySearch(s.names, group); !found {
+		s.names = slices.Insert(s.names, i, group)
 	}
-	var groups, queries []string
-	processed := s.column(schema.RoleProcessedAt)
-	for _, group := range among {
-		if s.filter.NeedsCompleted(group, s.signs) {
-			query := fmt.Sprintf("SELECT %d AS settle_n FROM %s AS t WHERE %s AND %s IS NOT NULL ORDER BY %[4]s DESC", len(groups), s.flat.Ref(), s.inGroups(group), processed)
-			queries = append(queries, s.d.First(query, 1))
-			groups = append(groups, group)
-		}
-	}
-	if len(groups) == 0 {
-		return nil
-	}
-	return s.query(ctx, unionOf(queries), s.args, func(rows driver.Rows) error {
-		var i int
-		err := rows.Scan(&i)
-		s.signs[groups[i]] = tablejobs.Signs{Completed: true}
-		return err
-	})
 }
 
-// readClasses reads the unfinished rows of some groups, up to limit of each large one, and classifies all
-// groups again. It ignores the period, which must not change what a group counts as. After an error,
+// readClasses reads the unfinished rows of some groups, up to limit of each large one. After an error,
 // nothing has changed.
 func (s *survey) readClasses(ctx context.Context, groups []string, limit int) error {
 	if len(groups) == 0 {
@@ -180,9 +147,10 @@ func (s *survey) readClasses(ctx context.Context, groups []string, limit int) er
 	read := make(map[string]int)
 	err := s.query(ctx, s.classQuery(groups, limit), s.args, func(rows driver.Rows) error {
 		var group string
-		var hold int64
+		var hold, set int64
 		var c rowClass
-		err := rows.Scan(&group, &c.state, &c.attempt, &hold, &c.mark, &c.inPeriod, &c.n)
+		err := rows.Scan(&group, &c.state, &c.attempt, &hold, &set, &c.inPeriod, &c.n)
+		c.set = tablejobs.Rows(set)
 		read[group] += c.n
 		if hold == 0 || !IsInternalName(group) {
 			found[group] = append(found[group], c)
@@ -193,19 +161,12 @@ func (s *survey) readClasses(ctx context.Context, groups []string, limit int) er
 		return err
 	}
 	for _, group := range slices.AppendSeq(slices.Clone(groups), maps.Keys(found)) { // a collation may allow other spellings
+		s.add(group)
 		s.classes[group] = found[group]
 		if read[group] < limit || len(found[group]) == 0 {
 			delete(s.partial, group)
 		}
-		signs := tablejobs.Signs{Unfinished: len(found[group]) > 0, Completed: s.signs[group].Completed}
-		for _, c := range found[group] {
-			signs.Live = signs.Live || c.mark == markedLive
-			signs.Dead = signs.Dead || c.mark == markedDead
-			signs.Unmarked = signs.Unmarked || c.mark == unmarked
-		}
-		s.signs[group] = signs
 	}
-	s.groups = s.filter.Classify(s.signs)
 	return nil
 }
 
@@ -217,7 +178,7 @@ func (s *survey) classQuery(groups []string, limit int) string {
 	}
 	fields := fmt.Sprintf("%s AS settle_group, %s AS settle_state, %s AS settle_attempt, %s AS settle_hold, %s AS settle_mark, "+
 		"CASE WHEN %s THEN 1 ELSE 0 END AS settle_period",
-		s.grouped.Out(schema.RoleGroup, "t"), stateCondition(s.flat), s.firstOrRetry(), hold, rowMark(s.flat), s.inPeriod(s.due()))
+		s.grouped.Out(schema.RoleGroup, "t"), stateCondition(s.flat), s.firstOrRetry(), hold, s.rowSet(), s.inPeriod(s.due()))
 	queries := s.firstRows(fields, groups, limit, false)
 	for i, rows := range queries {
 		queries[i] = fmt.Sprintf("SELECT %s, COUNT(*) AS settle_n FROM (%s) AS c GROUP BY %[1]s", columns, rows)
@@ -242,23 +203,53 @@ func (s *survey) firstRows(fields string, groups []string, limit int, last bool)
 	return queries
 }
 
-// inScope returns the groups that have a scope for a state.
-func (s *survey) inScope(state sqlq.JobState, scope tablejobs.Scope) []tablejobs.Group {
-	return slices.DeleteFunc(slices.Clone(s.groups), func(g tablejobs.Group) bool { return s.filter.Scope(g, state) != scope })
+// found returns the sets of a group of which a row was read.
+func (s *survey) found(group string) (rows tablejobs.Rows) {
+	for _, c := range s.classes[group] {
+		rows |= c.set
+	}
+	return rows
+}
+
+// has reports whether a row of a group was read that is in a set. Any group may have completed jobs.
+func (s *survey) has(group string, rows tablejobs.Rows, state sqlq.JobState) bool {
+	return rows&s.found(group) != tablejobs.NoRows || rows != tablejobs.NoRows && state == sqlq.JobCompleted
+}
+
+// covered returns the groups that the filter covers in a state, each with the Rows that it covers.
+func (s *survey) covered(state sqlq.JobState) (groups []tablejobs.Group) {
+	for _, name := range s.names {
+		if rows := s.filter.Scope(name, state).Covered; s.has(name, rows, state) {
+			groups = append(groups, tablejobs.Group{Name: name, Rows: rows})
+		}
+	}
+	return groups
+}
+
+// skipped returns the groups in which the filter leaves out rows.
+func (s *survey) skipped() (all []tablejobs.Skip) {
+	for _, name := range s.names {
+		isInternal := IsInternalName(name) && s.found(name) == tablejobs.NoRows
+		if scope := s.filter.Scope(name, s.filter.State); s.has(name, scope.Skipped, s.filter.State) && !isInternal {
+			all = append(all, tablejobs.Skip{Group: name, Reason: scope.Reason})
+		}
+	}
+	return all
 }
 
 // wanted returns the covered groups that may have jobs in the filter's state.
 func (s *survey) wanted() []tablejobs.Group {
 	state := s.filter.State
-	return slices.DeleteFunc(s.inScope(state, tablejobs.Covered), func(g tablejobs.Group) bool {
+	return slices.DeleteFunc(s.covered(state), func(g tablejobs.Group) bool {
 		return state != sqlq.JobCompleted && !s.partial[g.Name] && s.rowsIn(g, state) == 0
 	})
 }
 
-// rowsIn counts the rows of a group that were read, have a state, and are within the period.
+// rowsIn counts the covered rows of a group that were read, have a state, and are within the period.
 func (s *survey) rowsIn(g tablejobs.Group, state sqlq.JobState) (n int) {
 	for _, c := range s.classes[g.Name] {
-		if c.inPeriod != 0 && state.Includes(c.status(g)) {
+		hasState := state == sqlq.JobDead || state.Includes(liveStatus(sqlq.State(c.state), c.attempt))
+		if c.inPeriod != 0 && c.set&g.Rows != tablejobs.NoRows && hasState {
 			n += c.n
 		}
 	}
@@ -267,8 +258,7 @@ func (s *survey) rowsIn(g tablejobs.Group, state sqlq.JobState) (n int) {
 
 // queueOf returns the queue that the selected rows of a group belong to.
 func (s *survey) queueOf(group string) string {
-	i, ok := slices.BinarySearchFunc(s.groups, group, func(g tablejobs.Group, name string) int { return cmp.Compare(g.Name, name) })
-	if s.dead || ok && s.groups[i].Kind == tablejobs.KindDead {
+	if s.dead {
 		return s.filter.QueueOf(group)
 	}
 	return group

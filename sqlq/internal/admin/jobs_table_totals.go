@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -29,7 +28,7 @@ func (s *survey) totals(ctx context.Context, elapsed time.Duration) ([]sqlq.JobC
 	deadline := time.Now().Add(totalsTime)
 	limited, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	for s.filter.Purpose == tablejobs.Listing && totalsGrowth*elapsed < time.Until(deadline) {
+	for !s.filter.Changes && totalsGrowth*elapsed < time.Until(deadline) {
 		large := s.uncounted()
 		isCapped := limit/max(len(large), 1) >= s.maxRows
 		if isCapped || len(large) == 0 && !completed.AtLeast {
@@ -38,7 +37,7 @@ func (s *survey) totals(ctx context.Context, elapsed time.Duration) ([]sqlq.JobC
 		began := time.Now()
 		recounts := completed.AtLeast && limit < s.maxRows
 		limit *= totalsGrowth
-		err := s.readClasses(limited, large, min(max(limit/max(len(large), 1), sampledRows), s.maxRows))
+		err := s.readClasses(limited, large, min(max(limit/max(len(large), 1), smallGroup), s.maxRows))
 		if err == nil && recounts {
 			var more sqlq.JobCount
 			if more, err = s.countCompleted(limited, min(limit, s.maxRows)); err == nil {
@@ -65,13 +64,13 @@ func (s *survey) totals(ctx context.Context, elapsed time.Duration) ([]sqlq.JobC
 
 // uncounted returns the groups whose unread rows belong to a total.
 func (s *survey) uncounted() []string {
-	covered := namesOf(slices.Concat(s.inScope(sqlq.JobReady, tablejobs.Covered), s.inScope(sqlq.JobDead, tablejobs.Covered)))
+	covered := namesOf(slices.Concat(s.covered(sqlq.JobReady), s.covered(sqlq.JobDead)))
 	slices.Sort(covered)
 	return slices.DeleteFunc(slices.Compact(covered), func(group string) bool { return !s.partial[group] })
 }
 
 func (s *survey) countUnfinished(state sqlq.JobState) (count sqlq.JobCount) {
-	for _, g := range s.inScope(state, tablejobs.Covered) {
+	for _, g := range s.covered(state) {
 		count.N += s.rowsIn(g, state)
 		count.AtLeast = count.AtLeast || s.partial[g.Name]
 	}
@@ -79,7 +78,7 @@ func (s *survey) countUnfinished(state sqlq.JobState) (count sqlq.JobCount) {
 }
 
 func (s *survey) countCompleted(ctx context.Context, limit int) (count sqlq.JobCount, err error) {
-	groups := namesOf(s.inScope(sqlq.JobCompleted, tablejobs.Covered))
+	groups := namesOf(s.covered(sqlq.JobCompleted))
 	if len(groups) == 0 || !s.flat.Has(schema.RoleProcessedAt) {
 		return count, nil
 	}
