@@ -19,7 +19,7 @@ func TestAllJobs_NarrowsToAPatternOfQueues(t *testing.T) {
 		d.publishToTenants(12, settle.Message{})
 		d.publishToTenants(12, settle.Message{To: ".dead"})
 		d.publish(1, settle.Message{})
-		v := d.standalone(settleui.Options{})
+		v := d.standalone(d.withTenants(12))
 
 		for _, pattern := range []string{"tenant-01*", "jobs/tenant-01*", "*-01*"} {
 			page := v.open(inTable("state", "ready", "queues", pattern))

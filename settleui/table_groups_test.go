@@ -3,6 +3,7 @@ package settleui_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -38,6 +39,15 @@ func (d *database) deadLetterOne(control settle.Control, group string, queues ..
 	require.NoError(d.t, rt.Run(ctx))
 }
 
+// withTenants returns options that name the queues of publishToTenants, so that All jobs may change them.
+func (d *database) withTenants(n int) settleui.Options {
+	o := settleui.Options{Tables: []sqlq.Browser{d.emails}}
+	for i := range n {
+		o.Tables = append(o.Tables, d.emails.WithQueue(fmt.Sprintf("tenant-%03d", i)))
+	}
+	return o
+}
+
 func inTasks(more ...string) string {
 	return "?" + form(append(more, "source", "table tasks")...).Encode()
 }
@@ -45,7 +55,7 @@ func inTasks(more ...string) string {
 func TestAllJobs_DoesNotGuessTheQueueOfADeadLetter(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
 		q := d.createQueue(sqlq.Jobs("tasks", "emails"))
-		d.deadLetterOne(nil, "failed", d.Queue(sqlq.Standard("tasks", "emails"))) // it sets no final state
+		d.deadLetterOne(nil, "failed", q)
 		time.Sleep(2 * time.Hour)
 		d.deadLetterOne(nil, "failed", q)
 		sqltest.Exec(t, d.Database(), "UPDATE tasks SET headers = NULL") // as an earlier release leaves them
@@ -60,11 +70,7 @@ func TestAllJobs_DoesNotGuessTheQueueOfADeadLetter(t *testing.T) {
 		assert.Contains(t, letter.text(), "Redrives to unknown")
 		assert.Contains(t, letter.confirm(), "original queue unknown")
 		assert.Contains(t, v.post(dead, "ask", "send back", "all", "on").confirm(), "original queue unknown")
-		asked := v.post(dead, "ask", "delete", "all", "on")
-		assert.Contains(t, asked.text(), "The group failed is skipped, because its rows may be waiting for a consumer")
-		assert.Contains(t, asked.text(), "Nothing matches")
-		assert.Equal(t, []string{"2", "1"}, asked.follow("failed").follow("Dead").ids())
-		assert.Contains(t, v.post(inTasks("state", "dead", "queues", "failed"), "ask", "delete", "all", "on").confirm(), "2 dead letters deleted")
+		assert.Contains(t, v.post(dead, "ask", "delete", "all", "on").confirm(), "2 dead letters deleted")
 	})
 }
 
@@ -80,9 +86,10 @@ func TestAllJobs_KnowsTheDeadLetterGroupsOfOtherProcesses(t *testing.T) {
 		assert.Contains(t, v.open(dead).text(), "Ready 0 Scheduled 0 Retrying 0 Running 0 Completed 0 Dead 4")
 		assert.Contains(t, v.open(dead).follow("2").text(), "Redrives to emails")
 		asked := v.post(dead, "ask", "send back", "all", "on")
-		assert.Contains(t, asked.text(), "Queues: emails: 2 shared: 2")
-		assert.Contains(t, asked.confirm(), "4 dead letters redriven")
-		assert.Equal(t, "emails emails a b", sqltest.One[string](t, d.Database(), "SELECT group_concat(queue, ' ') FROM (SELECT queue FROM jobs ORDER BY id)"))
+		assert.Contains(t, asked.text(), "Queues: emails: 1 shared: 2 The group emails.dead is skipped, because it is not recorded")
+		assert.Equal(t, []string{"1"}, v.open(inTable("state", "dead", "queues", "emails.dead")).ids(), "the former group is still listed")
+		assert.Contains(t, asked.confirm(), "3 dead letters redriven")
+		assert.Equal(t, "emails.dead emails a b", sqltest.One[string](t, d.Database(), "SELECT group_concat(queue, ' ') FROM (SELECT queue FROM jobs ORDER BY id)"))
 	})
 }
 
@@ -108,8 +115,9 @@ func TestAllJobs_SkipsTheGroupsThatAnEventMovesRowsTo(t *testing.T) {
 		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{d.Queue(table)}})
 
 		page := v.open(inTable("state", "ready"))
-		assert.Contains(t, page.text(), "Ready 1 Scheduled 0 Retrying 0 Running 0 Completed 1 ")
-		assert.Equal(t, []string{"2"}, page.follow("jobs/archive").ids(), "its own page still has it")
+		assert.Contains(t, page.text(), "Ready 2 Scheduled 0 Retrying 0 Running 0 Completed 1 ")
+		assert.Contains(t, page.text(), "their rows may have finished: archive")
+		assert.Equal(t, []string{"2"}, v.post(inTable("state", "ready"), "ask", "cancel", "all", "on").follow("archive").ids())
 		assert.Contains(t, v.post(inTable("state", "completed"), "ask", "again", "all", "on").text(), "Nothing matches")
 		assert.Contains(t, v.post(inTable("state", "ready"), "do", "cancel", "pick", "2").text(), "0 jobs cancelled")
 	})

@@ -115,7 +115,7 @@ func TestAllJobs_NeedsNoMoreStatementsForMoreQueues(t *testing.T) {
 
 func TestAllJobs_ChangesOnlyTheConfirmedJobs(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
-		v := d.standalone(settleui.Options{})
+		v := d.standalone(d.withTenants(4))
 		scheduled := inTable("state", "scheduled")
 		d.publishToTenants(4, settle.Message{Delay: time.Hour})
 

@@ -51,6 +51,7 @@ func TestConfirmation_ListsTheFilters(t *testing.T) {
 			s.addFailed(settle.Message{To: to, Type: "ship", Body: []byte(`{"tenant":"t1"}`)}, cause)
 		}
 	}
+	s.markDead("orders.dead")
 	id := causeID("order 99999: no stock")
 	filters := "filter: -cause-id " + id + " (order …: no stock)\nfilter: -type ship\nfilter: -argument 'tenant=t1'\n"
 	flags := " -type ship -argument tenant=t1 -cause-id " + id

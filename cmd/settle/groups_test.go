@@ -177,20 +177,20 @@ func TestAllJobs_SparesTheFinishedRowsOfACustomTable(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
 		ui := s.newApp(s.seedTasks()).UI()
-		const skipped = "their rows may have finished: tasks/sent"
+		const unknown = "their rows may have finished: sent"
 		list := visit(ui, "tasks", "state=ready").text()
-		assert.Contains(t, list, "Ready 2 Scheduled 0 Retrying 0 Running 0 Dead 1")
-		assert.Contains(t, list, skipped)
+		assert.Contains(t, list, "Ready 7 Scheduled 0 Retrying 0 Running 0 Dead 1")
+		assert.Contains(t, list, unknown)
 		for _, query := range []string{"", "view=search&state=ready"} {
 			text := visit(ui, "", query).text()
-			assert.Contains(t, text, skipped)
-			assert.Equal(t, 1, strings.Count(text, "tasks/sent"), text)
+			assert.Contains(t, text, unknown)
+			assert.NotContains(t, text, "Ready jobs of tasks/sent", "its rows are no backlog that needs attention")
 			assert.NotContains(t, text, "tasks/failed")
 		}
 
 		asked := visit(ui, "tasks", "state=ready&ask=cancel")
 		assert.Contains(t, asked.text(), "Cancel 2 ready jobs in 1 queue? Queues: new: 2")
-		assert.Contains(t, asked.text(), skipped)
+		assert.Contains(t, asked.text(), "The group sent is skipped")
 		asked.confirm(t)
 		s.awaitRows("tasks WHERE state = 'new'", 0)
 		assert.Equal(t, 6, s.countRows("tasks"))
@@ -219,9 +219,10 @@ func TestQueueFlag_SparesTheFinishedRowsOfACustomTable(t *testing.T) {
 		s.seedTasks()
 		const skipped = `group "sent" skipped`
 		queues := s.run(tasksFlags + "queues")
-		assert.Regexp(t, `^QUEUE.*\nnew +2 +0 +0 +0 +- +1\s*$`, queues.out)
-		assert.Contains(t, queues.errs, skipped)
-		assert.Equal(t, []string{"new", "new"}, s.origins(tasksFlags+"jobs list -state ready"))
+		assert.Regexp(t, `^QUEUE.*\nnew +2 +0 +0 +0 +- +1\nsent +5 `, queues.out)
+		assert.Contains(t, queues.errs, `warning: no consumer of group "sent" is recorded`)
+		assert.Zero(t, queues.code)
+		assert.Len(t, s.origins(tasksFlags+"jobs list -state ready"), 7)
 		assert.Equal(t, []string{"new"}, s.origins(tasksFlags+"dead list -each -queue *"))
 		status := s.run(tasksFlags + "status -json -max-backlog 2").out
 		assert.Contains(t, status, "tasks/sent: no consumer is known")
@@ -236,12 +237,10 @@ func TestQueueFlag_SparesTheFinishedRowsOfACustomTable(t *testing.T) {
 		unknown := s.run(tasksFlags + "-control-table missing jobs cancel -yes -all -queue *")
 		assert.Equal(t, "0 jobs cancelled\n", unknown.out)
 		assert.Contains(t, unknown.errs, `group "new" skipped`)
-		listed := s.run(tasksFlags + "-control-table missing jobs list -state ready")
-		assert.Contains(t, listed.out, "new")
-		assert.Contains(t, listed.errs, `warning: no consumer of group "sent" is known`)
+		assert.Contains(t, s.run(tasksFlags+"-control-table missing jobs list -state ready").out, "new")
 
 		screen, code := s.answer(tasksFlags+"jobs cancel -all -queue *", "y\n", nil)
-		assert.Zero(t, code)
+		assert.Equal(t, exitPartial, code)
 		assert.Contains(t, screen, skipped)
 		assert.Contains(t, screen, "queue \"new\": 2 jobs\n1 queue: permanently cancel 2 jobs?")
 		assert.Equal(t, 6, s.countRows("tasks"))
@@ -278,7 +277,7 @@ func TestQueueFlag_TakesAGroupWithACustomNameForDeadLetters(t *testing.T) {
 		s.seedFailed()
 		withoutRecord := "-column FinalState= "
 		for _, flags := range []string{"", withoutControl, withoutRecord} {
-			for pattern, want := range map[string]string{"*": "2 jobs", "emails*": "1 job", "emails.failed": "2 jobs"} {
+			for pattern, want := range map[string]string{"orders": "1 job", "emails*": "1 job", "emails.failed": "0 jobs"} {
 				assert.Contains(t, s.run(flags+"jobs cancel -dry-run -all -queue "+pattern).out, want, flags+pattern)
 			}
 			assert.Equal(t, []string{"emails", "orders"}, s.origins(flags+"jobs list -state ready"), flags)
@@ -317,13 +316,18 @@ func TestConsumedDeadLetters_WaitOnlyForTheirConsumer(t *testing.T) {
 		s.enqueue(failed, 1, settle.Message{Type: "published"})
 		waiting := s.countRows(waitingRows)
 		assert.Regexp(t, `\nemails.failed +3 `, s.run("queues").out, "the backlog of its consumer")
-		ui := s.newApp().UI()
-		assert.Contains(t, visit(ui, "jobs", "state=dead").text(), "Dead 2")
-		assert.NotContains(t, visit(ui, "jobs", "state=dead").text(), "published")
-		assert.NotContains(t, visit(ui, "jobs", "state=ready").text(), "no such address")
-		cancelled := s.run("jobs cancel -yes -all -queue *")
-		assert.Equal(t, jobs(waiting+1)+" cancelled\n", cancelled.out)
-		assert.Contains(t, cancelled.errs, `group "emails.failed": 2 dead letters skipped`)
-		assert.Equal(t, "2 jobs cancelled\n", s.run("jobs cancel -yes -all -queue emails.failed").out)
+		assert.Contains(t, visit(s.newApp().UI(), "jobs", "state=dead").text(), "Dead 0")
+		assert.Contains(t, s.run("dead list -queue emails").errs, `group "emails.failed" is not listed`)
+		for command, want := range map[string]string{
+			"jobs cancel -yes -all -queue *":  jobs(waiting) + " cancelled\n",
+			"dead delete -yes -all -queue *":  "0 dead letters deleted\n",
+			"dead redrive -all -queue emails": "0 dead letters redriven\n",
+		} {
+			skipped := s.run(command)
+			assert.Equal(t, want, skipped.out)
+			assert.Contains(t, skipped.errs, `group "emails.failed" skipped: it is recorded both as a queue and as a dead-letter group`)
+			assert.Equal(t, exitPartial, skipped.code)
+		}
+		assert.Equal(t, callResult{out: "3 jobs cancelled\n", errs: "queue \"emails.failed\": 3 jobs\n"}, s.run("jobs cancel -yes -all -queue emails.failed"))
 	})
 }

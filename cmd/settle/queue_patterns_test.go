@@ -28,7 +28,7 @@ func (s *site) seedTenants() {
 		s.enqueue(s.orders, 2, settle.Message{To: dlq, Type: "email", Body: []byte(dlq)})
 	}
 	s.enqueue(s.deadTable(), 2, settle.Message{To: "t-c", Type: "email", Body: []byte("t-c")})
-	s.exec("UPDATE jobs SET attempt = 1, cause = 'timeout' WHERE queue LIKE '%%dead' OR queue LIKE '%%dlq'")
+	s.exec("UPDATE jobs SET attempt = 1, cause = 'timeout', final_state = 'dead' WHERE queue LIKE '%%dead' OR queue LIKE '%%dlq'")
 	s.exec("UPDATE jobs_dead SET attempt = 1, cause = 'timeout'")
 }
 
@@ -116,7 +116,7 @@ func TestQueueFlag_CoversDeadLetters(t *testing.T) {
 		assert.Empty(t, s.changedSince(before))
 
 		screen, code := s.answer("dead delete -all -queue t-a -queue t-d", "y\n", func() {
-			s.enqueue(s.orders, 1, settle.Message{To: "t-d.dead"})
+			s.exec("UPDATE jobs SET attempt = 2, final_state = 'dead' WHERE id = %s", s.enqueue(s.orders, 1, settle.Message{To: "t-d.dead"})[0])
 		})
 		assert.Zero(t, code, screen)
 		assert.Equal(t, "queue \"t-a\": 2 dead letters\nqueue \"t-d\": 2 dead letters\n2 queues: permanently delete 4 dead letters? [y/N] 4 dead letters deleted\n", screen)

@@ -17,7 +17,6 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/reason"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -37,6 +36,11 @@ func (s *site) standaloneUI() http.Handler {
 // addFailed stores a job that has failed once. It is retrying if it has a delay.
 func (s *site) addFailed(m settle.Message, cause string) {
 	s.exec("UPDATE jobs SET attempt = 2, cause = '%s' WHERE id = %s", cause, s.enqueue(s.orders, 1, m)[0])
+}
+
+// markDead gives the rows of some groups the final state of dead letters.
+func (s *site) markDead(groups ...string) {
+	s.exec("UPDATE jobs SET attempt = 2, final_state = 'dead' WHERE queue IN ('%s')", strings.Join(groups, "', '"))
 }
 
 // sourceOf returns the parameter that opens a queue in the UI.
@@ -84,133 +88,6 @@ func TestCause_SelectsOnlyItsOwnRetries(t *testing.T) {
 	})
 }
 
-func TestDeadDelete_SparesAQueueThatIsNamedLikeDeadLetters(t *testing.T) {
-	t.Parallel()
-	eachGroupSite(t, func(t *testing.T, s *site) {
-		a := s.newApp()
-		for _, name := range []string{"purge_dead", "prune-dead"} {
-			s.enqueue(s.queueOf(name), 5, settle.Message{Delay: time.Hour})
-			s.enqueue(s.queueOf(name), 1, settle.Message{})
-			a.Consume(s.queueOf(name), 2, failOrAck)
-		}
-		s.runUntil(a, "jobs WHERE processed_at IS NULL", 10)
-		for _, flags := range []string{"", withoutControl} {
-			s.addFailed(settle.Message{To: "removed_dlq"}, "without a final state")
-			assert.Equal(t, "1 dead letter deleted\n", s.run(flags+"dead delete -yes -all -queue *").out, flags)
-			assert.Regexp(t, `^QUEUE.*\nprune-dead +0 +5 .*\npurge_dead +0 +5 .*\s*$`, s.run(flags+"queues").out, flags)
-		}
-		for _, ui := range []http.Handler{s.newApp().UI(), s.standaloneUI()} {
-			s.addFailed(settle.Message{To: "removed_dlq"}, "without a final state")
-			assert.Contains(t, visit(ui, "jobs", "state=dead").text(), "Scheduled 10 Retrying 0 Running 0 Completed 2 Dead 1")
-			visit(ui, "jobs", "state=dead&ask=delete").confirmAndWait(t)
-			assert.Equal(t, 10, s.countRows("jobs WHERE processed_at IS NULL"))
-		}
-
-		assert.Contains(t, s.run(withoutControl+"dead redrive -all -queue *").errs, `group "purge_dead" skipped`)
-		unsure := s.run(withoutControl + "jobs cancel -yes -all -json -queue *")
-		assert.Contains(t, unsure.errs, `group "purge_dead" skipped: its rows may be dead letters`)
-		assert.Contains(t, unsure.out, `"skipped_groups":["prune-dead","purge_dead"]`)
-		assert.Equal(t, "5 jobs cancelled\n", s.run(withoutControl+"jobs cancel -yes -all purge_dead").out)
-		assert.Equal(t, "5 jobs cancelled\n", s.run("jobs cancel -yes -all -queue *").out)
-	})
-}
-
-func TestDeadDelete_CoversAConsumedDefaultGroup(t *testing.T) {
-	t.Parallel()
-	eachGroupSite(t, func(t *testing.T, s *site) {
-		s.enqueue(s.orders, 1, settle.Message{})
-		s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
-		s.addFailed(settle.Message{To: "orders.dead", Delay: time.Hour}, "its consumer has failed too")
-		assert.Equal(t, "2 dead letters deleted\n", s.run("dead delete -yes -all -queue *").out)
-	})
-}
-
-func TestDeadDelete_CoversTheDefaultGroupOfAnEmptyQueue(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, kindSQLite)
-	s.enqueue(s.orders, 2, settle.Message{To: "orders.dead"}) // as custom SQL may leave them, without an attempt or a cause
-	assert.Equal(t, []string{"orders", "orders"}, s.origins("dead list -each -queue orders"))
-	status := s.run("status -check -max-backlog 1")
-	assert.Zero(t, status.code, status.out)
-	s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
-	deleted := s.run("dead delete -yes -all -queue *")
-	assert.Equal(t, "3 dead letters deleted\n", deleted.out)
-	assert.Contains(t, deleted.errs, `warning: group "orders.dead" is included, but its queue is unknown`)
-}
-
-func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
-	t.Parallel()
-	eachGroupSite(t, func(t *testing.T, s *site) {
-		fail := func() {
-			s.enqueue(s.orders, 3, settle.Message{Body: []byte("fail")})
-			a := s.newApp()
-			a.Consume(s.orders, 2, failOrAck, app.With(settle.Options{DeadLetter: "review"}))
-			s.runUntil(a, "jobs WHERE queue = 'review'", 3)
-		}
-		fail()
-		for _, pattern := range []string{"*", "r*"} {
-			skipped := s.run(withoutControl + "dead delete -yes -all -queue " + pattern)
-			assert.Equal(t, "0 dead letters deleted\n", skipped.out)
-			assert.Contains(t, skipped.errs, `group "review" skipped: its rows may be waiting for a consumer; if they are dead letters, pass the group as the argument`)
-		}
-		assert.Len(t, s.origins(withoutControl+"dead list -each -queue *"), 3)
-		assert.Contains(t, visit(s.standaloneUI(), "jobs", "state=dead&ask=delete").text(), "The group review is skipped")
-		for _, selection := range []string{withoutControl + "dead delete -all -dry-run review", withoutControl + "dead delete -all -dry-run -queue review"} {
-			assert.Contains(t, s.run(selection).out, "3 dead letters", selection)
-		}
-		assert.Equal(t, "3 dead letters deleted\n", s.run("dead delete -yes -all -queue *").out, "the control table knows its queue")
-	})
-}
-
-func TestQueueFlag_ListsUnknownGroupsWithANarrowPattern(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, kindSQLite)
-	tasks := s.seedTasks() // the consumer of the group new moves its rows
-	s.enqueue(tasks, 1, settle.Message{To: "new-eu"})
-	assert.Equal(t, []string{"new", "new", "new-eu"}, s.origins(tasksFlags+"jobs list -state ready -queue new*"))
-	assert.Contains(t, visit(s.newApp(tasks).UI(), "tasks", "state=ready&queues=new*&ask=cancel").text(), "their rows may have finished: tasks/new-eu")
-	cancelled := s.run(tasksFlags + "jobs cancel -yes -all -queue new*")
-	assert.Equal(t, "2 jobs cancelled\n", cancelled.out)
-	assert.Contains(t, cancelled.errs, `group "new-eu" skipped: no consumer is known`)
-}
-
-func TestQueueFlag_ChangesAConsumedDeadLetterGroupWithoutTheRecord(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, kindSQLite)
-	s.addFailed(settle.Message{To: "orders.dead", Delay: time.Hour}, "its consumer retries it")
-	s.addFailed(settle.Message{To: "orders.dead.dead"}, "its consumer has rejected it")
-	recorded := s.run("jobs run -yes -all -queue *")
-	assert.Equal(t, "0 jobs made due now\n", recorded.out)
-	assert.Contains(t, recorded.errs, `group "orders.dead" skipped`)
-	assert.Equal(t, "1 job made due now\n", s.run("-column FinalState= jobs run -yes -all -queue *").out)
-}
-
-func TestDeadList_SkipsALiveGroupWithACustomName(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, kindSQLite)
-	s.seedFailed()
-	s.enqueue(s.queueOf("emails.failed"), 1, settle.Message{Delay: time.Hour})
-	s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
-	assert.Equal(t, []string{"orders"}, s.origins("dead list -each -queue *"))
-
-	parts, _, err := s.orders.TableJobs().Select(t.Context(), tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}})
-	require.NoError(t, err)
-	assert.Len(t, parts, 2, "the command of an earlier release spares these rows when it cancels")
-	redriven := s.run("dead redrive -all -queue *")
-	assert.Equal(t, "1 dead letter redriven\n", redriven.out)
-	assert.Contains(t, redriven.errs, `group "emails.failed" skipped`)
-}
-
-func TestDeadDelete_ClassifiesALargeGroupFromEveryRow(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, kindSQLite)
-	s.enqueue(s.queueOf("purge_dead"), 21_000, settle.Message{})
-	s.exec("UPDATE jobs SET attempt = 2")
-	s.enqueue(s.queueOf("purge_dead"), 1, settle.Message{Delay: time.Hour}) // the last row of the index shows that it is live
-	assert.Contains(t, s.run("dead delete -dry-run -all -queue *").out, "0 dead letters")
-	assert.Contains(t, visit(s.standaloneUI(), "jobs", "state=dead&ask=delete&pick=1").text(), "The group purge_dead is skipped")
-}
-
 func TestQueueFlag_RunsAndPrioritizesJobsWithARenamedPayload(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
@@ -222,7 +99,7 @@ func TestQueueFlag_RunsAndPrioritizesJobsWithARenamedPayload(t *testing.T) {
 		const flags = "-table renamed -column Payload=body jobs "
 		assert.Equal(t, "2 jobs set to priority 3\n", s.run(flags+"priority -to 3 -yes -all -queue *").out)
 		assert.Equal(t, "2 jobs made due now\n", s.run(flags+"run -yes -all -queue *").out)
-		assert.JSONEq(t, `{"done":0,"skipped":0,"refused":0,"refusals":[],"skipped_groups":["emails"]}`, s.run(flags+"cancel -yes -all -json -queue *").out)
+		assert.JSONEq(t, `{"done":2,"skipped":0,"refused":0,"refusals":[]}`, s.run(flags+"cancel -yes -all -json -queue *").out)
 	})
 }
 
@@ -271,37 +148,6 @@ func TestDeadDelete_SkipsAGroupThatAnUnselectedQueueShares(t *testing.T) {
 	}
 	for _, selection := range []string{"-queue *", "-queue orders -queue refunds", "-queue orders.dead", "orders.dead"} {
 		assert.Contains(t, s.run("dead delete -all -dry-run "+selection).out, "2 dead letters", selection)
-	}
-}
-
-func TestDeadDelete_FindsASharedGroupByItsPrefix(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, kindSQLite)
-	a := s.newApp()
-	for _, name := range []string{"orders", "billing"} {
-		s.enqueue(s.queueOf(name), 1, settle.Message{Body: []byte("fail")})
-		a.Consume(s.queueOf(name), 1, failOrAck, app.With(settle.Options{DeadLetter: "all.dead"}))
-	}
-	s.runUntil(a, "jobs WHERE queue = 'all.dead'", 2)
-	for _, pattern := range []string{"all", "all.dead"} {
-		assert.Contains(t, s.run("dead delete -all -dry-run -queue "+pattern).out, "2 dead letters", pattern)
-	}
-}
-
-func TestQueueFlag_KeepsTheDeadLettersOfAConsumedGroupWhoseQueueIsUnknown(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, kindSQLite)
-	s.enqueue(s.queueOf("orders_dlq"), 1, settle.Message{})
-	a := s.newApp()
-	a.Consume(s.queueOf("orders_dlq"), 1, failOrAck)
-	s.runUntil(a, "jobs WHERE processed_at IS NULL", 0)
-	s.addFailed(settle.Message{To: "orders_dlq"}, "rejected")
-	assert.Contains(t, s.run("jobs cancel -all -dry-run -queue *").out, "0 jobs")
-
-	s.exec("UPDATE jobs SET final_state = 'dead' WHERE processed_at IS NULL")
-	s.addFailed(settle.Message{To: "orders_dlq", Delay: time.Hour}, "its consumer has failed too")
-	for _, flags := range []string{"", withoutControl} {
-		assert.Equal(t, []string{"orders", "orders"}, s.origins(flags+"dead list -each -queue orders"), flags)
 	}
 }
 

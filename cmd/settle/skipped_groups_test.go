@@ -3,19 +3,22 @@ package main
 import (
 	"log/slog"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file tests that a pattern changes no doubtful group, and says which ones it skips.
+// This file tests that a pattern changes only rows that a stored fact describes, and says which groups it skips.
 
 // standaloneUIWithControl returns a UI that knows the consumers in the control table.
 func (s *site) standaloneUIWithControl() http.Handler {
@@ -46,8 +49,9 @@ func TestDeadRedrive_SkipsAGroupThatAnUnselectedQueueShares(t *testing.T) {
 			assert.Contains(t, skipped.errs, `skipped: the queues ["orders" "refunds"] share it; pass the group as the argument`, pattern)
 		}
 		ui := s.standaloneUIWithControl()
-		assert.Contains(t, visit(ui, "jobs", "state=dead&queues=refunds&ask=send+back").text(), "The group "+group+" is skipped, because the queues orders, refunds share it")
-		assert.Contains(t, s.run("dead list -queue refunds").errs, "share it; pass the group as the argument")
+		assert.Contains(t, visit(ui, "jobs", "state=dead&queues=refunds&ask=send+back").text(), "The group "+group+" is skipped, because the queues [\"orders\" \"refunds\"] share it")
+		assert.Len(t, s.origins("dead list -each -queue refunds"), 2)
+		assert.Equal(t, exitPartial, s.run("dead redrive -all -to refunds -queue refunds").code)
 		assert.Empty(t, s.changedSince(before))
 
 		assert.Contains(t, s.run("dead delete -dry-run -all -queue *").out, "2 dead letters")
@@ -98,12 +102,23 @@ func TestDead_SkipsADefaultGroupThatHasOnlyNewJobs(t *testing.T) {
 	})
 }
 
-func TestDeadDelete_FindsTheOnlyDeadLetterOfALargeDefaultGroup(t *testing.T) {
+func TestQueueFlag_DividesALargeGroupByEachRowsFinalState(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, kindSQLite)
-	s.enqueue(s.queueOf("users.dead"), 1500, settle.Message{Priority: 1})
-	s.addFailed(settle.Message{To: "users.dead"}, "rejected")
-	assert.Contains(t, s.run("dead delete -dry-run -all -queue *").out, "1501 dead letters")
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		for _, group := range []string{"review", "users.dead"} {
+			s.addFailed(settle.Message{To: group}, "rejected")
+			s.markDead(group)
+			s.enqueue(s.queueOf(group), 1100, settle.Message{Priority: 1}) // they come first in the index
+		}
+		s.enqueue(s.queueOf("backlog"), 21_000, settle.Message{Priority: 1})
+		s.exec("UPDATE jobs SET attempt = 2, final_state = 'dead', priority = 0 WHERE id = %s", s.enqueue(s.queueOf("backlog"), 1, settle.Message{})[0])
+		assert.Equal(t, "dry run: 22100 jobs would be cancelled\n", s.run("jobs cancel -dry-run -all -queue *").out)
+		deleted := s.run("dead delete -yes -all -json -queue *")
+		assert.Contains(t, deleted.out, `"skipped_groups":["users.dead"]`)
+		assert.Equal(t, exitPartial, deleted.code)
+		assert.Zero(t, s.countRows("jobs WHERE final_state = 'dead'"))
+		assert.Equal(t, 23_200, s.countRows("jobs"))
+	})
 }
 
 func TestQueueFlag_SkipsFinishedRowsWithANarrowPattern(t *testing.T) {
@@ -117,7 +132,6 @@ func TestQueueFlag_SkipsFinishedRowsWithANarrowPattern(t *testing.T) {
 		assert.Contains(t, skipped.errs, `group "sent" skipped`, action)
 	}
 	assert.Contains(t, s.run(tasksFlags+"jobs cancel -dry-run -all -queue sent").out, "5 jobs")
-	assert.Contains(t, s.run(tasksFlags+withoutControl+"jobs cancel -dry-run -all -queue n*").out, "2 jobs", "no such SQL is known")
 }
 
 func TestQueueFlag_TakesTheNameOfADeadLetterGroup(t *testing.T) {
@@ -135,15 +149,66 @@ func TestQueueFlag_TakesTheNameOfADeadLetterGroup(t *testing.T) {
 	}
 }
 
-func TestQueueFlag_NamesTheSkippedGroupOfANamedQueue(t *testing.T) {
+func TestQueueFlag_ChangesNothingWithoutAFact(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, kindSQLite)
-	s.enqueue(s.orders, 1, settle.Message{})
-	s.addFailed(settle.Message{To: "orders_dlq"}, "rejected")
-	s.enqueue(s.queueOf("orders_dlq"), 1, settle.Message{})
-	for _, command := range []string{"redrive -all -queue orders", "delete -yes -all -queue *ders", "list -queue orders"} {
-		assert.Contains(t, s.run(withoutControl+"-column FinalState= dead "+command).errs, `group "orders_dlq" skipped`, command)
-	}
-	assert.Contains(t, visit(s.standaloneUI(), "jobs", "state=dead&queues=orders&ask=send+back").text(), "The group orders_dlq is skipped")
-	assert.NotContains(t, s.run("dead list -queue refunds").errs, "skipped")
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		plain := engine.NewQueue(s.db.Database(), sqlq.Standard("plain", "plain"))
+		require.NoError(t, plain.CreateTable(t.Context()))
+		for _, group := range []string{"orders", "sent", "review", "reap.dead", "purge_dead"} {
+			s.enqueue(plain, 1, settle.Message{To: group})
+		}
+		s.exec("UPDATE plain SET attempt = 2, cause = 'timeout'")
+		before := s.snapshotOf("plain")
+		const flags = "-table plain " + withoutControl
+		for _, command := range []string{"jobs cancel -yes", "jobs cancel -dry-run", "jobs run -yes", "dead delete -yes", "dead redrive"} {
+			skipped := s.run(flags + command + " -all -queue *")
+			assert.Equal(t, exitPartial, skipped.code, command)
+			for _, group := range []string{"orders", "sent", "review", "purge_dead"} {
+				assert.Contains(t, skipped.errs, `group "`+group+`" skipped: it is not recorded`, command)
+			}
+		}
+		ui := settleui.NewStandalone(settleui.Options{Tables: []sqlq.Browser{engine.NewQueue(s.db.Database(), sqlq.Standard("plain", "plain"))}})
+		for _, query := range []string{"state=ready&ask=cancel", "state=dead&ask=delete"} {
+			asked := visit(ui, "plain", query).text()
+			assert.Contains(t, asked, "The group sent is skipped")
+			assert.Contains(t, asked, "Nothing matches")
+		}
+		assert.Equal(t, before, s.snapshotOf("plain"))
+
+		assert.Equal(t, []string{"orders", "review", "sent"}, s.origins(flags+"jobs list -state ready"))
+		assert.Equal(t, []string{"purge", "reap"}, s.origins(flags+"dead list -each -queue *"))
+		assert.Equal(t, []string{"purge_dead"}, s.origins(flags+"jobs list -state ready -queue purge_dead"))
+		for _, named := range []string{
+			"jobs cancel -queue sent", "jobs cancel purge_dead", "jobs cancel -queue purge_dead",
+			"dead delete review", "dead delete -queue reap.dead", "dead delete -queue reap",
+		} {
+			words := strings.SplitN(named, " ", 3)
+			changed := s.run(flags + words[0] + " " + words[1] + " -dry-run -all " + words[2])
+			assert.Contains(t, changed.out, "dry run: 1 ", named)
+			assert.Zero(t, changed.code, "%s: %s", named, changed.errs)
+		}
+	})
+}
+
+func TestQueueFlag_NeedsNoNameInTheAppsTable(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		s.deadLetterInto("orders.dead", 1, "orders")
+		s.deadLetterInto("review", 1, "billing")
+		s.exec("DELETE FROM settle_control WHERE expires_at > 0") // the workers have been down for long
+		for _, queue := range []string{"orders", "only_enqueued", "purge_dead"} {
+			s.enqueue(s.newApp().EnqueueOnly(queue), 1, settle.Message{})
+		}
+		for _, flags := range []string{"", withoutControl} {
+			for command, want := range map[string]string{"jobs cancel": "3 jobs", "dead delete": "2 dead letters", "dead redrive": "2 dead letters"} {
+				changed := s.run(flags + command + " -dry-run -all -queue *")
+				assert.Contains(t, changed.out, want, flags+command)
+				assert.Zero(t, changed.code, changed.errs)
+			}
+		}
+		for _, ui := range []http.Handler{s.newApp().UI(), s.standaloneUI()} {
+			assert.Contains(t, visit(ui, "jobs", "state=ready&ask=cancel").text(), "Cancel 3 ready jobs in 3 queues?")
+			assert.Contains(t, visit(ui, "jobs", "state=dead&ask=delete").text(), "Delete 2 dead letters in 2 queues?")
+		}
+	})
 }
