@@ -67,7 +67,7 @@ func TestTableJobs_ListsAndCountsEveryStateAcrossQueues(t *testing.T) {
 			sqlq.JobRunning: {"b:run"}, sqlq.JobCompleted: {"c:done"}, sqlq.JobDead: {"b:custom", "a:usual"},
 		} {
 			f := inState(state)
-			f.DeadLetters = map[string]string{"failed": "b"}
+			f.Owners = map[string][]string{"failed": {"b"}}
 			jobs, totals := listTable(t, q, f)
 			assert.Equal(t, want, jobs, state)
 			assert.Equal(t, []int{3, 1, 1, 1, 1, 2}, totals, state)
