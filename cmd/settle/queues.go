@@ -59,7 +59,7 @@ func (s *shell) printQueues(ctx context.Context, t *sqlBackend) error {
 			return err
 		}
 		state := shared[triage.CurrentName(slices.Collect(maps.Values(shared)), q.Place().ControlName(), q.Place().Queue)]
-		row := table.Row{line(name, wide)}
+		row := table.Row{shownName(name)}
 		atLeast := []sqlq.JobState{}
 		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused}
 		f := s.formatWith(ctx, func(ctx context.Context) (int, error) { return triage.EstimateFromCounts(ctx, q, counts) })
@@ -111,7 +111,7 @@ func (s *shell) printQueues(ctx context.Context, t *sqlBackend) error {
 	}
 	if found, err := t.discover(ctx); err == nil {
 		if others := slices.DeleteFunc(found.queues, func(name string) bool { return name == t.scope.qualify(t.table.Name) }); len(others) > 0 {
-			notes = append(notes, "other queue tables, for -table: "+strings.Join(others, ", "))
+			notes = append(notes, "other queue tables, for -table: "+choices(others))
 		}
 	}
 	if len(notes) > 0 {
@@ -169,7 +169,7 @@ func (s *shell) outbox(ctx context.Context, _ *cli.Command) error {
 		}
 		age, seconds := ageOf(d)
 		f := depthFormat{capped: true}
-		rows = append(rows, table.Row{line(name, wide), f.count(d.Ready), f.count(d.InWork), f.count(d.Delayed), f.count(d.Dead), age})
+		rows = append(rows, table.Row{shownName(name), f.count(d.Ready), f.count(d.InWork), f.count(d.Delayed), f.count(d.Dead), age})
 		if s.json {
 			if err := s.printJSON(map[string]any{"outbox": name, "ready": d.Ready, "in_work": d.InWork, "delayed": d.Delayed, "dead": d.Dead, "age_seconds": seconds}); err != nil {
 				return err
