@@ -13,7 +13,7 @@ import (
 
 // This file tests that a selection keeps its filters, and that the causes cover the failed jobs that are due.
 
-func TestRepeatedFlag_IsRejectedOrReported(t *testing.T) {
+func TestRepeatedFlag_IsRejected(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
 	for _, body := range []string{`{"tenant":"t1","template":"promo"}`, `{"tenant":"t2","template":"promo"}`} {
@@ -22,24 +22,32 @@ func TestRepeatedFlag_IsRejectedOrReported(t *testing.T) {
 	}
 	before := s.snapshot()
 	for _, command := range []string{"jobs cancel -yes ? orders", "jobs run -yes ? orders", "jobs priority -yes -to 1 ? orders", "dead delete -yes ? orders.dead", "dead send-back ? orders.dead"} {
-		for _, flags := range []string{"-argument tenant=t1 -argument template=promo", "--text=t1 -text promo"} {
+		for _, flags := range []string{"-argument tenant=t1 -argument template=promo", "--text=t1 -text promo", "-key a -key b", "-type sms -type mail"} {
 			rejected := s.run(strings.Replace(command, "?", flags, 1))
 			assert.Equal(t, exitUsage, rejected.code, command)
 			assert.Contains(t, rejected.errs, "is repeated, but takes one value", command)
 		}
 	}
-	assert.Empty(t, s.changedSince(before))
-
 	for command, flag := range map[string]string{
 		"jobs list -argument tenant=t1 -argument template=promo orders": "argument",
 		"jobs cancel -dry-run -type sms -type mail orders":              "type",
 		"jobs list -n 1 -limit 9 orders":                                "limit",
 		"-table other jobs list -table jobs orders":                     "table",
+		"jobs cancel -dry-run -yes -dry-run=false orders":               "dry-run",
+		"jobs cancel -yes -state ready -state scheduled orders":         "state",
+		"dead delete -yes -since 1h -since 2h orders.dead":              "since",
+		"dead list -cause a -cause b orders.dead":                       "cause",
+		"batches list -state open -state failed":                        "state",
+		"stored-schedules list -prefix a -prefix b":                     "prefix",
+		"schedules -forget a -forget b":                                 "forget",
+		"limits set -by key -key a -key b -rate 1 orders":               "key",
+		"pause -for 1m -for 1h orders":                                  "for",
 	} {
-		warned := s.run(command)
-		assert.Zero(t, warned.code, command)
-		assert.Equal(t, "warning: -"+flag+" is repeated; only its last value applies\n", warned.errs)
+		rejected := s.run(command)
+		assert.Equal(t, exitUsage, rejected.code, command)
+		assert.Contains(t, rejected.errs, "-"+flag+" is repeated", command)
 	}
+	assert.Empty(t, s.changedSince(before))
 	assert.Equal(t, callResult{out: "1 job cancelled\n"}, s.run("jobs cancel -yes -yes -text t1 -text t1 orders"))
 }
 

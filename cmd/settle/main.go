@@ -76,7 +76,7 @@ func main() {
 // run runs a command and returns its exit code.
 func (s *shell) run(ctx context.Context, args []string) int {
 	root := s.commands()
-	s.checkRepeats(root, flagValues{})
+	rejectRepeats(root)
 	err := root.Run(ctx, args)
 	if err == nil && len(s.skippedGroups) > 0 {
 		err = partialError(count(len(s.skippedGroups), "group was", "groups were") + " skipped")

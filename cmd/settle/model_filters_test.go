@@ -74,18 +74,9 @@ func (w *world) checkViews() {
 // checkRepeatedFlags gives a change two values of a filter.
 func (w *world) checkRepeatedFlags() {
 	a := choose(w.Rand, deleting, cancelling, harmless[0], harmless[1])
-	run := func(flags ...string) (callResult, []string) {
-		result := w.command(slices.Concat(a.command, flags, []string{"-queue", wildcard})...)
-		changed, _ := w.undo()
-		return result, changed
-	}
-	result, changed := run(choose(w.Rand,
-		[]string{"-argument", "Cart.Order=1", "-argument", "Order=10444"}, []string{"-text", "status 410", "-text", "order"})...)
+	flags := choose(w.Rand, []string{"-argument", "Cart.Order=1", "-argument", "Order=10444"}, []string{"-type", "mail2", "-type", "mail"})
+	result := w.command(slices.Concat(a.command, flags, []string{"-queue", wildcard})...)
+	changed, _ := w.undo()
 	require.Equal(w.t, exitUsage, result.code, result.errs)
 	require.Empty(w.t, changed)
-
-	result, changed = run("-type", "mail2", "-type", "mail")
-	require.Contains(w.t, result.errs, "warning: -type is repeated")
-	_, want := run("-type", "mail")
-	require.Equal(w.t, want, changed)
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/urfave/cli/v3"
 
@@ -30,7 +29,7 @@ var entryChanges = []entryChange{
 
 func scheduleFlags() (flags []cli.Flag) {
 	for _, c := range entryChanges {
-		flags = append(flags, &cli.StringFlag{Name: c.flag, Usage: c.usage, OnlyOnce: c.flag != "forget"})
+		flags = append(flags, &cli.StringFlag{Name: c.flag, Usage: c.usage})
 	}
 	return flags
 }
@@ -51,7 +50,7 @@ func entryChangeOf(cmd *cli.Command) (_ *entryChange, name string, err error) {
 // changeEntry is `settle schedules` with -pause, -resume or -forget.
 func (s *shell) changeEntry(ctx context.Context, t *sqlBackend, tables []string, c *entryChange, name string) error {
 	if len(tables) > 1 {
-		return usageErrorf("-%s needs one schedule table as its argument; choose from: %s", c.flag, strings.Join(tables, ", "))
+		return usageErrorf("-%s needs one schedule table as its argument; choose from: %s", c.flag, choices(tables))
 	}
 	err := c.apply(t.scheduler(tables[0]), ctx, name)
 	if c.flag != "forget" { // scripts depend on its exit code

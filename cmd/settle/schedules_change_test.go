@@ -39,7 +39,7 @@ func TestSchedules_RejectsInvalidChanges(t *testing.T) {
 		{"-resume=", `has no entry ""`, exitNotFound},
 		{"-forget absent", "no retired entry", exitFailed},
 		{"-pause a -forget b", "-pause cannot be combined with -forget", exitUsage},
-		{"-pause a -pause b", "duplicate", exitUsage},
+		{"-pause a -pause b", "is repeated", exitUsage},
 		{"-pause a b", "table does not exist", exitUsage},
 		{"-pause a jobs", "not a schedule table", exitUsage},
 		{"-pause a schedules other", "needs one schedule table", exitUsage},
