@@ -200,7 +200,7 @@ const (
 	JobSetPriority JobAction = "priority" // set the priority of a waiting job
 	// JobRunAgain enqueues a copy of a completed job, which itself stays completed. The copy is a new
 	// job: it has no Message.ID, unique key or expiry, and starts at attempt 1. Repeating the call
-	// enqueues another copy.
+	// enqueues another copy, unless it has the same JobChange.Once.
 	// Columns that the [Table] does not name are not copied.
 	JobRunAgain JobAction = "again"
 )
@@ -213,9 +213,16 @@ type JobChange struct {
 	// IfState, if set, skips the jobs that are no longer in this state. With [JobWaiting], JobRunNow
 	// counts a job that is already due as done.
 	IfState JobState
+	// Once, if set, identifies a request for JobRunAgain. For [RunAgainMemory], calls with the same value
+	// copy each job at most once, and skip it afterwards with an error that matches [settle.ErrDuplicate].
+	// Once has no effect in a table without the Unique, Group and RetryAfter columns.
+	Once string
 	// Progress, if set, is called after each transaction, on the caller's goroutine.
 	Progress func(JobResult)
 }
+
+// RunAgainMemory is how long a table remembers the copies of a [JobChange] with Once.
+const RunAgainMemory = 25 * time.Hour
 
 // JobResult counts the outcome of [Browser.ChangeJobs].
 type JobResult struct {

@@ -112,7 +112,7 @@ func (p *Plan) changeJobs(ctx context.Context, part part, report func(Result)) (
 		return Result{Done: r.Done, Skipped: r.Skipped, Failed: r.Failed, Refusals: r.Errors}
 	}
 	r, err := queue.ChangeJobs(ctx, part.IDs, sqlq.JobChange{
-		Action: sqlq.JobAction(p.change.Kind), Priority: p.change.Priority, IfState: part.stay,
+		Action: sqlq.JobAction(p.change.Kind), Priority: p.change.Priority, IfState: part.stay, Once: p.Bounds.ID,
 		Progress: func(r sqlq.JobResult) { report(convert(r)) },
 	})
 	return convert(r), err

@@ -27,4 +27,18 @@ func browseRunAgain(t *testing.T, db *engine.Database, table sqlq.Table) {
 	require.NoError(t, err)
 	require.Len(t, page.Jobs, 2)
 	assert.Equal(t, want, page.Jobs[0].Message)
+
+	once := sqlq.JobChange{Action: sqlq.JobRunAgain, Once: "a request"}
+	result, err = q.ChangeJobs(t.Context(), ids[:1], once)
+	require.NoError(t, err)
+	require.Equal(t, 1, result.Done, result.Errors)
+	result, err = q.ChangeJobs(t.Context(), ids[:1], once)
+	require.NoError(t, err)
+	require.Equal(t, 1, result.Skipped)
+	assert.ErrorIs(t, result.Errors[0].Err, settle.ErrDuplicate)
+	page, err = q.Jobs(t.Context(), inState(sqlq.JobReady))
+	require.NoError(t, err)
+	require.Len(t, page.Jobs, 3)
+	assert.Equal(t, want, page.Jobs[1].Message)
+	assert.Empty(t, page.Jobs[1].UniqueKey)
 }

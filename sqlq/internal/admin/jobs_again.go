@@ -2,6 +2,8 @@ package admin
 
 import (
 	"context"
+	"crypto/sha256"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -9,6 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // RunAgain applies [sqlq.JobRunAgain]. It publishes the copies one at a time, so that only one body
@@ -49,5 +52,24 @@ func (b *bulkChange) publishCopy(ctx context.Context, id string, to settle.Publi
 	}
 	m := found[0].Message
 	m.ID = "" // an inbox would discard the copy, and a text ID column would reject it
-	return ctxtime.Finish(ctx, func(ctx context.Context) error { return to.Publish(ctx, m) })
+	m.Unique = b.copyKey(found[0].ID)
+	err = ctxtime.Finish(ctx, func(ctx context.Context) error { return to.Publish(ctx, m) })
+	if errors.Is(err, settle.ErrDuplicate) {
+		return errCopied
+	}
+	return err
+}
+
+// errCopied is the reason why a job is skipped if its copy for [sqlq.JobChange].Once exists.
+var errCopied = fmt.Errorf("%w: %w", skipError("it has already been enqueued again"), settle.ErrDuplicate)
+
+// copyKey returns the key that admits one copy of a job for JobChange.Once. It returns zero if the table
+// cannot hold the key.
+func (b *bulkChange) copyKey(id string) settle.Unique {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", b.Once, id))
+	key := fmt.Sprintf("settle-again:%x", sum[:16])
+	if b.Once == "" || !schema.StoresHolds(b.l) || b.l.Misfit(schema.RoleUnique, key) != nil {
+		return settle.Unique{}
+	}
+	return settle.Unique{Key: key, For: sqlq.RunAgainMemory, Tell: true}
 }
