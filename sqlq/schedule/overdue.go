@@ -152,7 +152,7 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	}
 	err = r.deleteUnder(ctx, targetRows(name)) // a scheduler that still has the entry inserts its row again
 	if err == nil && deleted == named {        // otherwise the entry continues with other times
-		err = errors.Join(r.deleteUnder(ctx, runRows(name)), r.deleteUnder(ctx, seedRow(name)), r.deleteUnder(ctx, pauseID))
+		err = errors.Join(r.deleteUnder(ctx, runRows(name)), r.deleteUnder(ctx, seedRow(name)), r.deleteUnder(ctx, onceRow(name)), r.deleteUnder(ctx, pauseID))
 	}
 	return r.table.Explain(fmt.Sprintf("deleting the targets and runs of %q", name), err)
 }

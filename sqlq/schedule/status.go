@@ -27,6 +27,8 @@ type Status struct {
 	Defined bool
 	// Paused reports that the entry advances without publishing; see [Scheduler.Pause].
 	Paused bool
+	// LastRunOnce is when [Scheduler.RunOnce] last published a run of a defined entry, or zero.
+	LastRunOnce time.Time
 }
 
 // Status returns the last and next run of each of s.Entries, in that order. It only reads the table,
@@ -54,6 +56,7 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	var all []Status
 	for _, p := range r.entries {
 		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now), Defined: true, Paused: isPaused(rows, p.id)}
+		st.LastRunOnce = lastRunOnce(rows, p.Name)
 		if last, begun := rows[p.id]; begun {
 			st.fill(p.When, last, now)
 		}
