@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/settlemq/settle"
 )
@@ -28,6 +29,9 @@ type Edit struct {
 	Body []byte
 	// To is the destination, in the form of settle.Message.To. The default is the origin.
 	To string
+	// Until, if set, is like Filter.Until. It keeps an edit from a message that has been redriven and
+	// has failed again since it was read.
+	Until time.Time
 	// AllowLive is like Filter.AllowLive.
 	AllowLive bool
 	// AllowLoss is like Filter.AllowLoss.
@@ -48,7 +52,7 @@ func RedriveEdited(ctx context.Context, q Queue, id string, e Edit) error {
 	}
 	result := notFound(q, id)
 	query := Query{
-		Filter: Filter{IDs: []string{id}, AllowLive: e.AllowLive, AllowLoss: e.AllowLoss}, Limit: 1, Preview: 1,
+		Filter: Filter{IDs: []string{id}, Until: e.Until, AllowLive: e.AllowLive, AllowLoss: e.AllowLoss}, Limit: 1, Preview: 1,
 		Body: append([]byte{}, e.Body...), // not nil, even if it is empty
 		Done: func(_ *Letter, err error) { result = err },
 	}
