@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
@@ -25,26 +26,29 @@ type address struct {
 	Sort string // in the overview: one of queueOrders
 
 	Source string // a queue, by queue.Key
-	State  string // a sqlq.JobState; without it, the dead letters grouped by cause
+	State  string // a sqlq.JobState, or waiting; without it, the dead letters grouped by cause
 	After  string // the cursor of a page
+	Effort string // with View causes: how often the user has continued the count
 
 	Type, Key, ID, Text string // the filters of a list
 	Argument            string // a filter of a list, as in sqlq.JobFilter
-	Cause               string // a filter of a list: an ID that reason.Has takes
+	Cause               string // a filter of a list: the ID of a cause
 	Queues              string // with the Source of a whole table: a pattern of queues
 	Since, Until        string // with the Source of a whole table: times in UTC, as inputTime
 	Due                 bool   // with State retrying: also the failed jobs that are due, whose state is ready
 	Final               string // with State completed: a sqlq.FinalState
-	Reason              string // the dead letters with one cause, as reason.Of returns it
-	Known               bool   // Reason is given, though it may be empty
 
 	Job    string // one job, by its row id
 	Letter string // one dead letter, by its ID
 	Body   bool   // download the body of Job or Letter
 	Edit   bool   // edit Letter
+	// Version, with Letter, is the letterVersion that an edit began with.
+	Version string
 
 	Ask   string   // the action to confirm
 	Picks []string // with Ask: the selected ids; without any, all that match
+	// Ticket, with Ask, keeps the confirmation the same one when the browser goes back to it.
+	Ticket string
 
 	Work    string // the id of an operation; empty means the latest one on the dead letters
 	Working bool   // Work is given
@@ -71,6 +75,7 @@ func (a *address) parameters() []parameter {
 		{"source", &a.Source, nil},
 		{"state", &a.State, nil},
 		{"after", &a.After, nil},
+		{"effort", &a.Effort, nil},
 		{"type", &a.Type, nil},
 		{"key", &a.Key, nil},
 		{"id", &a.ID, nil},
@@ -82,12 +87,13 @@ func (a *address) parameters() []parameter {
 		{"until", &a.Until, nil},
 		{"due", nil, &a.Due},
 		{"final", &a.Final, nil},
-		{"reason", &a.Reason, &a.Known},
 		{"job", &a.Job, nil},
 		{"letter", &a.Letter, nil},
 		{"body", nil, &a.Body},
 		{"edit", nil, &a.Edit},
+		{"version", &a.Version, nil},
 		{"ask", &a.Ask, nil},
+		{ticketField, &a.Ticket, nil},
 		{"work", &a.Work, &a.Working},
 		{"hop", &a.Hop, nil},
 		{"result", &a.Result, nil},
@@ -110,9 +116,8 @@ func readAddress(q url.Values) address {
 		a.Final = ""
 	}
 	a.Due = a.Due && a.State == string(sqlq.JobRetrying)
-	if !a.isDead() {
-		a.Reason = ""
-		a.Known = false
+	if q.Has("reason") && a.isDead() { // a replica of an earlier release names a cause by its text
+		a.Cause = cmp.Or(a.Cause, reason.RowID(q.Get("reason")))
 	}
 	return a
 }
@@ -153,15 +158,11 @@ func (a address) list() address {
 	}
 }
 
-// inState returns the list of another state, or of the same one, with all filters that apply there. It names
-// a cause by its ID, which every list takes.
+// inState returns the list of another state, or of the same one, with all filters that apply there.
 func (a address) inState(state string) address {
 	to := a.list()
 	to.State = state
 	to.Due = a.Due && state == a.State
-	if a.Known {
-		to.Cause = cmp.Or(a.Cause, reason.ID(a.Reason))
-	}
 	return to
 }
 
@@ -170,16 +171,18 @@ func (a address) overview() address {
 	return address{Queue: a.Queue, Name: a.Name, Sort: a.Sort, After: a.After}
 }
 
-// selection is like list, but keeps the cause.
-func (a address) selection() address {
-	s := a.list()
-	s.Reason = a.Reason
-	s.Known = a.Known
-	return s
+// result returns the page that shows the result of an action on a. After an action on one cause of the
+// grouped dead letters, that is the page of the other causes.
+func (a address) result() address {
+	to := a.list()
+	if to.State == "" {
+		to.Cause = ""
+	}
+	return to
 }
 
 // HasCause reports whether the address selects one cause.
-func (a address) HasCause() bool { return a.Known || a.Cause != "" }
+func (a address) HasCause() bool { return a.Cause != "" }
 
 // isDead reports whether the address refers to dead letters.
 func (a address) isDead() bool { return a.State == "" || a.State == string(sqlq.JobDead) }
@@ -205,31 +208,21 @@ func (a address) filters() (set []figure) {
 			set = append(set, f)
 		}
 	}
-	if a.Known {
-		set = append(set, figure{"Cause", cmp.Or(a.Reason, "none recorded")})
-	}
 	return set
 }
 
 func (a address) jobFilter() sqlq.JobFilter {
-	return sqlq.JobFilter{
+	f := sqlq.JobFilter{
 		State: sqlq.JobState(a.State), Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument, CauseID: a.Cause,
 		Final: sqlq.FinalState(a.Final),
 	}
-}
-
-func (a address) letterFilter() deadletter.Filter {
-	f := deadletter.Filter{Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument}
-	if a.Known {
-		f.Cause = reason.Part(a.Reason)
+	if a.Due {
+		f.State = sqlq.JobWaiting
 	}
-	if a.HasCause() {
-		f.AllowExpired = true
-		f.Only = func(l *deadletter.Letter) bool { return a.selectsCause(l.Cause) }
-	}
+	f.Failed = a.Due || a.Cause != "" && sqlq.JobWaiting.Includes(f.State)
 	return f
 }
 
-func (a address) selectsCause(cause string) bool {
-	return (!a.Known || reason.Of(cause) == a.Reason) && (a.Cause == "" || reason.Has(cause, a.Cause))
+func (a address) letterFilter() deadletter.Filter {
+	return action.Selection{JobFilter: a.jobFilter()}.LetterFilter()
 }

@@ -53,7 +53,7 @@ func TestSchedules_RunNow(t *testing.T) {
 
 		assert.Contains(t, page.submit().text(), "A job of “Digest” was enqueued")
 		assert.Contains(t, d.log.String(), `msg="schedule run from web UI"`)
-		assert.Contains(t, page.submit().text(), "another job holds the unique key")
+		assert.Contains(t, page.visitor.open(page.address).submit().text(), "another job holds the unique key")
 		assert.Equal(t, 1, d.count(sqlq.JobReady))
 		status, err := scheduler.Status(t.Context())
 		require.NoError(t, err)

@@ -13,7 +13,7 @@ import (
 type job struct {
 	details
 	ID, State string
-	Actions   []*action
+	Actions   []*button
 }
 
 func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at address) {

@@ -4,10 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/settlemq/settle/deadletter"
@@ -17,8 +21,9 @@ import (
 // letter is the page of one dead letter.
 type letter struct {
 	details
-	Form string // its own address
-	Edit string // the address of the editor; empty if the dead letter cannot be edited
+	Form   string // its own address
+	Edit   string // the address of the editor; empty if the dead letter cannot be edited
+	Ticket ticket
 	// Before keeps an action from a message that was redriven and has failed again. It is empty if the
 	// dead letter has no time.
 	Before string
@@ -29,11 +34,12 @@ type letter struct {
 // editor is the page that edits the body of a dead letter.
 type editor struct {
 	frame
-	Back, Cause, Text string
-	Type              string
-	NotJSON           bool  // the submitted body was rejected because it is not valid JSON
-	Risk              error // why a redrive could lose data, or nil
-	Err               error
+	Back, Form  string // addresses
+	Cause, Text string
+	Type        string
+	NotJSON     bool  // the submitted body was rejected because it is not valid JSON
+	Risk        error // why a redrive could lose data, or nil
+	Err         error
 }
 
 // foundLetter is a dead letter with its queue.
@@ -74,15 +80,17 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		h.refuse(w, r, http.StatusForbidden, readOnlyText)
 	case at.Edit && readOnly != nil:
 		h.fail(w, r, readOnly)
+	case at.Edit && isStale(at, l):
+		h.refuse(w, r, http.StatusConflict, "This message was redriven after you opened it, and has failed again. Open it again from the list of dead letters.")
 	case at.Edit:
 		h.render(w, http.StatusOK, "edit", h.editor(r, at, l, string(l.Message.Body)))
 	default:
-		view := letter{Form: at.String()}
+		view := letter{Form: at.String(), Ticket: newTicket()}
 		if !l.At.IsZero() {
-			view.Before = boundAfter(l.At)
+			view.Before = formatBound(l.At.Add(time.Nanosecond))
 		}
 		if l.risk != nil {
-			view.Confirm = address{Source: at.Source, State: at.State, Ask: redrive.Do, Picks: []string{l.ID}}.String()
+			view.Confirm = address{Source: at.Source, State: at.State, Ask: redrive.Do(), Picks: []string{l.ID}}.String()
 		}
 		view.frame = h.frame("Dead letter", r)
 		view.Name = cut(l.Message.ID, excerptSize)
@@ -102,6 +110,7 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		}
 		if readOnly == nil && h.sees.All {
 			at.Edit = true
+			at.Version = letterVersion(l.Letter)
 			view.Edit = at.String()
 		}
 		h.render(w, http.StatusOK, "letter", view)
@@ -121,11 +130,28 @@ func whyNotEditable(l foundLetter) error {
 
 func (h *handler) editor(r *http.Request, at address, l foundLetter, text string) editor {
 	at.Edit = false
+	at.Version = cmp.Or(at.Version, letterVersion(l.Letter))
+	form := at.String()
+	at.Version = ""
 	return editor{
-		frame: h.frame("Edit and redrive", r), Back: at.String(), Cause: display.Cut(l.Cause, causeSize),
+		frame: h.frame("Edit and redrive", r), Back: at.String(), Form: form, Cause: display.Cut(l.Cause, causeSize),
 		Text: text, Type: cut(l.Message.Type, excerptSize), Risk: l.risk,
 	}
 }
+
+// letterVersion changes when a message is redriven and fails again, although it may keep its ID.
+func letterVersion(l *deadletter.Letter) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %q", l.At.UnixMicro(), l.Message.Body))
+	return hex.EncodeToString(sum[:8])
+}
+
+// isStale reports whether an edit began with another version of the dead letter.
+func isStale(at address, l foundLetter) bool {
+	return at.Version != "" && at.Version != letterVersion(l.Letter)
+}
+
+var errStaleEdit = errors.New("nothing was redriven: the message was redriven or deleted after you opened this form; " +
+	"go back to see its current state")
 
 // editLetter redrives a dead letter with the body from the form. After an error, it shows the form
 // again with the user's text.
@@ -144,15 +170,18 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 	}
 	view := h.editor(r, at, l, r.PostFormValue("body"))
 	body := editedBody(l.Message.Body, view.Text)
-	if err := json.Unmarshal(body, new(json.RawMessage)); err != nil && json.Valid(l.Message.Body) && r.PostFormValue("anyway") == "" {
+	switch err := json.Unmarshal(body, new(json.RawMessage)); {
+	case isStale(at, l):
+		view.Err = errStaleEdit
+	case err != nil && json.Valid(l.Message.Body) && r.PostFormValue("anyway") == "":
 		view.NotJSON = true
 		view.Err = inputError{errors.New("nothing was redriven: the original is JSON, but the edited text is not: " + err.Error())}
-	} else {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 6*listTimeout)
-		defer cancel()
-		err := deadletter.RedriveEdited(ctx, l.queue, l.ID, deadletter.Edit{Body: body, AllowLoss: allowsLoss(r)})
-		view.Err = h.logChange(ctx, err, "dead letter edited and redriven from web UI",
-			"place", l.queue.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize), "allow_loss", allowsLoss(r))
+	default:
+		view.Err = h.redriveEdited(r.Context(), l, deadletter.Edit{Body: body, AllowLoss: allowsLoss(r)})
+	}
+	if errors.Is(view.Err, errStaleEdit) {
+		h.render(w, http.StatusConflict, "edit", view)
+		return
 	}
 	if view.Err != nil {
 		h.render(w, statusOf(view.Err), "edit", view)
@@ -161,6 +190,21 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 	back := at.list()
 	back.Result = report{Action: redrive, Done: 1}.summary()
 	redirect(w, back.String())
+}
+
+// redriveEdited applies an edit, unless the dead letter has changed since it was read.
+func (h *handler) redriveEdited(ctx context.Context, l foundLetter, edit deadletter.Edit) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 6*listTimeout)
+	defer cancel()
+	if !l.At.IsZero() {
+		edit.Until = l.At.Add(time.Nanosecond)
+	}
+	err := deadletter.RedriveEdited(ctx, l.queue, l.ID, edit)
+	if errors.Is(err, deadletter.ErrNotFound) {
+		return errStaleEdit
+	}
+	return h.logChange(ctx, err, "dead letter edited and redriven from web UI",
+		"place", l.queue.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize), "allow_loss", edit.AllowLoss)
 }
 
 // editedBody undoes the browser's conversion of every line ending in a form to CRLF.

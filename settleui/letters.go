@@ -5,9 +5,10 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
+	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -16,6 +17,8 @@ const (
 	pageSize      = 500  // dead letters that are grouped on one page
 	shownOfReason = 10   // rows per cause, if the page has several causes
 	causeSize     = 2000 // bytes of a cause in a heading
+	// countTime is how long a page counts the causes of the dead letters on other pages.
+	countTime = time.Second
 )
 
 // letters is the page that groups dead letters by cause.
@@ -36,16 +39,8 @@ type group struct {
 	table
 	Text    string // the cause, without the parts that differ between its dead letters
 	Count   int
-	Whole   bool   // no other page has more
+	Whole   bool   // Count includes the other pages
 	Address string // of the group alone
-	id      string // the cause ID of its first row
-}
-
-// causedRow is a row with its cause.
-type causedRow struct {
-	row
-	cause   string // abridged to causeSize
-	why, id string // from reason.Group
 }
 
 func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -55,7 +50,7 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 		return
 	}
 	view := letters{Place: cmp.Or(q.deadLetter, "the outbox")}
-	view.At = at.selection()
+	view.At = at.list()
 	view.At.Source = q.Key
 	view.At.After = at.After
 	view.Filters = view.At.withoutCause().filters()
@@ -90,23 +85,30 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	if v.At.Text+v.At.Argument != "" {
 		query.Preview = 0
 	}
-	if v.At.Known {
-		query.Cause = reason.Part(v.At.Reason)
-	} else if len(v.At.filters()) == 0 {
+	if len(v.At.filters()) == 0 {
 		query.Limit = pageSize + 1
 	}
-	var rows []causedRow
+	var tally action.Tally
+	var causes []*action.Cause // in the order in which they first occur
+	rows := make(map[*action.Cause][]row)
 	var last string
 	var more bool
 	var err error
 	v.Newest, err = walkNewest(ctx, q, query, func(l *deadletter.Letter) deadletter.Action {
 		if filter.Match(l) {
-			if more = len(rows) == pageSize; more {
+			if more = v.Looked == pageSize; more {
 				return deadletter.ActionStop
 			}
-			why, id := reason.Group(l.Cause)
-			cause := strings.Clone(reason.Abridge(l.Cause, causeSize/2, causeSize/2))
-			rows = append(rows, causedRow{v.Sees.letterRow(v.At, l), cause, why, id})
+			v.Looked++
+			c := tally.Add(action.OfLetter(l))
+			if c.Count == 1 {
+				causes = append(causes, c)
+			}
+			if v.At.HasCause() || c.Count <= shownOfReason {
+				r := v.Sees.letterRow(v.At, l)
+				r.Cause = "" // it is in the heading
+				rows[c] = append(rows[c], r)
+			}
 		}
 		last = l.ID
 		return deadletter.ActionKeep
@@ -123,9 +125,45 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 		next.After = last
 		v.Further = next.String()
 	}
-	v.Looked = len(rows)
-	v.group(rows)
+	isWhole := !more && v.At.After == ""
+	var totals map[string]*action.Cause
+	if !isWhole {
+		totals = v.countAll(ctx, q, query.Preview)
+	}
+	for _, c := range causes {
+		g := group{table: table{Rows: rows[c], TimeTitle: timeTitle(v.State)}, Whole: isWhole}
+		if total, ok := totals[c.ID]; ok {
+			c = total
+			g.Whole = true
+		}
+		to := v.At.list()
+		to.Cause = c.ID
+		g.Address = to.String()
+		g.Text = reason.Abridge(c.Text, causeSize/2, causeSize/2)
+		g.Count = c.Count
+		v.Groups = append(v.Groups, g)
+	}
 	return nil
+}
+
+// countAll returns the causes of all pages by their IDs. It returns nil if counting fails, or takes longer
+// than countTime.
+func (v *letters) countAll(ctx context.Context, q deadletter.Queue, preview int) map[string]*action.Cause {
+	ctx, cancel := context.WithTimeout(ctx, countTime)
+	defer cancel()
+	var tally action.Tally
+	err := q.Walk(ctx, deadletter.Query{Filter: v.At.letterFilter(), Preview: min(preview, 1)}, func(l *deadletter.Letter) deadletter.Action {
+		tally.Add(action.OfLetter(l))
+		return deadletter.ActionKeep
+	})
+	if err != nil {
+		return nil
+	}
+	byID := make(map[string]*action.Cause)
+	for _, c := range tally.Sorted() {
+		byID[c.ID] = c
+	}
+	return byID
 }
 
 // walkNewest walks the newest dead letters first. If the broker cannot do that, it walks the oldest
@@ -137,47 +175,4 @@ func walkNewest(ctx context.Context, q deadletter.Queue, query deadletter.Query,
 		err = q.Walk(ctx, query, visit)
 	}
 	return query.Newest, err
-}
-
-// addressOf returns the address of one group. It names the reason if that selects the same dead letters,
-// because a table can search for a reason's text.
-func (v *letters) addressOf(text, id string) string {
-	to := v.At.selection()
-	switch {
-	case to.HasCause(): // the page may show a part of the group
-	case id == reason.ID(text):
-		to.Reason = text
-		to.Known = true
-	default:
-		to.Cause = id
-	}
-	return to.String()
-}
-
-// group collects the rows by cause, in the order in which the causes first occur.
-func (v *letters) group(rows []causedRow) {
-	index := make(map[string]int)
-	for _, r := range rows {
-		i, ok := index[r.why]
-		if !ok {
-			i = len(v.Groups)
-			index[r.why] = i
-			v.Groups = append(v.Groups, group{
-				table: table{TimeTitle: timeTitle(v.State)}, Text: r.cause, Whole: v.Further == "" && v.At.After == "",
-				Address: v.addressOf(r.why, r.id), id: r.id,
-			})
-		}
-		g := &v.Groups[i]
-		if g.Text != r.cause {
-			g.Text = r.why
-		}
-		if g.id != r.id {
-			g.Address = v.addressOf(r.why, reason.RowID(r.why))
-		}
-		g.Count++
-		if v.At.HasCause() || len(g.Rows) < shownOfReason {
-			r.Cause = "" // it is in the heading
-			g.Rows = append(g.Rows, r.row)
-		}
-	}
 }

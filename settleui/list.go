@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -99,6 +100,7 @@ func (l *list) linkPages(next string) {
 // checkState returns an error if q cannot list the given state.
 func (q queue) checkState(state string) error {
 	switch {
+	case state == string(sqlq.JobWaiting) && q.findsWaiting():
 	case !slices.Contains(sqlq.JobStates(), sqlq.JobState(state)):
 		return unknownState(state)
 	case q.jobs == nil && state != string(sqlq.JobDead):
@@ -107,12 +109,18 @@ func (q queue) checkState(state string) error {
 	return nil
 }
 
+// findsWaiting reports whether q takes sqlq.JobWaiting and JobFilter.Failed. A custom [sqlq.Browser] may not.
+func (q queue) findsWaiting() bool {
+	_, isBuiltIn := q.jobs.(tablejobs.Source)
+	return isBuiltIn
+}
+
 func unknownState(state string) error {
 	return inputError{fmt.Errorf("unknown state %q: use one of %v", cut(state, excerptSize), sqlq.JobStates())}
 }
 
 func searchJobs(ctx context.Context, q queue, view *list) (next string, err error) {
-	page, err := q.jobsAt(view.At).Jobs(ctx, sqlq.JobQuery{JobFilter: view.At.jobFilter(), After: view.At.After, Limit: listSize, Preview: previewSize})
+	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: view.At.jobFilter(), After: view.At.After, Limit: listSize, Preview: previewSize})
 	for i := range page.Jobs {
 		view.Rows = append(view.Rows, view.Sees.jobRow(view.At, &page.Jobs[i]))
 	}

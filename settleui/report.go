@@ -9,13 +9,17 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/sqlq"
 )
 
 const endedEarlyText = "The operation ended early. The log of the process that ran it has the reason."
 
 // report is the progress or the result of an operation.
 type report struct {
-	Action               *action
+	Action               *button
 	Total, Done, Refused int
 	Expired              int // dead letters that a redrive has left
 	Refusals             []refusal
@@ -35,19 +39,28 @@ type refusal struct {
 
 func (w *work) report() report {
 	w.mu.Lock()
-	t := w.tally
+	t := w.result
 	err := w.err
 	ended := w.ended
 	w.mu.Unlock()
-	r := report{id: w.id, Action: w.action, Total: cmp.Or(t.total, w.total), Done: t.done, Refused: t.refused, Expired: t.expired, Running: ended.IsZero(), Ended: ended}
-	switch {
+	r := report{
+		id: w.id, Action: w.action, Total: cmp.Or(t.Total, w.total), Done: t.Done, Refused: t.Skipped + t.Failed + t.Missing, Expired: t.Expired,
+		Running: ended.IsZero(), Ended: ended,
+	}
+	switch excess, isExcess := errors.AsType[*action.ExcessError](err); {
 	case errors.Is(err, context.Canceled):
 		r.Err = "Stopped before completion."
+	case isExcess:
+		r.Err = fmt.Sprintf("nothing was changed: %s match now, but %s were confirmed; select and confirm them again, or pause the queue first",
+			many(excess.Matching, "job"), number(excess.Confirmed))
 	case err != nil:
 		r.Err = err.Error()
 	}
-	for _, reason := range t.reasons {
-		why := reason.Error()
+	if t.Missing > 0 {
+		r.Refusals = []refusal{{"the dead letter had already been redriven or deleted", t.Missing}}
+	}
+	for _, e := range t.Refusals {
+		why := refusalText(e)
 		i := slices.IndexFunc(r.Refusals, func(known refusal) bool { return known.Why == why })
 		if i < 0 {
 			i = len(r.Refusals)
@@ -58,10 +71,25 @@ func (w *work) report() report {
 	return r
 }
 
+// refusalText words the usual reasons without the job's id, so that a report can count them.
+func refusalText(e action.Refusal) string {
+	switch {
+	case !e.Skipped, errors.Is(e.Err, action.ErrMoved):
+		return e.Err.Error()
+	case errors.Is(e.Err, sqlq.ErrNotFound):
+		return "the job had already finished or was cancelled"
+	case errors.Is(e.Err, sqlq.ErrInFlight):
+		return "the job is running"
+	case errors.Is(e.Err, settle.ErrDuplicate):
+		return "this confirmation had already enqueued a copy of the job"
+	}
+	return "the job had changed its state"
+}
+
 // summary encodes the counts of a finished operation for an address, so that any replica can show
 // them. It holds no free text, because anyone can write a link.
 func (r report) summary() string {
-	text := fmt.Sprintf("%s.%s.%d.%d.%t", r.id, r.Action.Do, r.Done, r.Refused, r.Err != "")
+	text := fmt.Sprintf("%s.%s.%d.%d.%t", r.id, r.Action.Do(), r.Done, r.Refused, r.Err != "")
 	if r.Expired > 0 {
 		text += "." + strconv.Itoa(r.Expired)
 	}
@@ -80,8 +108,8 @@ func parseSummary(text string) *report {
 	expired, expiredErr := strconv.Atoi(fields[5])
 	done, doneErr := strconv.Atoi(fields[2])
 	refused, refusedErr := strconv.Atoi(fields[3])
-	for _, a := range []*action{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
-		if a.Do == fields[1] && doneErr == nil && refusedErr == nil && expiredErr == nil {
+	for _, a := range []*button{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
+		if a.Do() == fields[1] && doneErr == nil && refusedErr == nil && expiredErr == nil {
 			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired}
 			if fields[4] == "true" {
 				r.Err = endedEarlyText

@@ -21,7 +21,7 @@ const (
 type table struct {
 	Rows      []row
 	TimeTitle string
-	Actions   []*action // if there are any, rows can be selected
+	Actions   []*button // if there are any, rows can be selected
 }
 
 // row is one job or dead letter. It holds only what a list shows, so that the bodies of a page are
@@ -36,7 +36,7 @@ type row struct {
 	Limit             int // of the attempts; 0 if it is unknown
 	Priority          int
 	At                time.Time
-	Final             string       // the final state of a completed job, if it is recorded
+	Final             string       // the recorded final state of a completed job, or the state in the list of waiting jobs
 	Progress          *jobProgress // nil for a job that succeeded
 	Running           string       // for how long and where; empty if it is unknown
 
@@ -123,6 +123,9 @@ func (v visibility) jobRow(at address, j *sqlq.Job) row {
 		r.Running = runningText(j)
 	}
 	r.Final = cut(string(j.Final), excerptSize)
+	if at.State == string(sqlq.JobWaiting) {
+		r.Final = string(j.Status)
+	}
 	if j.Final != sqlq.FinalSucceeded {
 		r.Progress = newProgress(j.Progress)
 	}
@@ -158,7 +161,7 @@ func (v visibility) letterRow(at address, l *deadletter.Letter) row {
 // timeTitle names the time that the rows of a state show.
 func timeTitle(state string) string {
 	switch sqlq.JobState(state) {
-	case sqlq.JobReady:
+	case sqlq.JobWaiting, sqlq.JobReady:
 		return "Due"
 	case sqlq.JobScheduled, sqlq.JobRetrying:
 		return "Runs"

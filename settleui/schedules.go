@@ -113,16 +113,30 @@ func (h *handler) checkSchedules(ctx context.Context, f *findings) {
 
 // runSchedule enqueues one job of the entry that the form names.
 func (h *handler) runSchedule(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	ctx, cancel := detach(r.Context())
 	defer cancel()
+	last, err := formTime(r, "last-run")
+	if err != nil {
+		h.fail(w, r, err)
+		return
+	}
 	name := r.PostFormValue("entry")
-	err := fmt.Errorf("%w: this process does not define the schedule %q", schedule.ErrNoEntry, cut(name, excerptSize))
+	run := func(s *schedule.Scheduler) error {
+		if !r.PostForm.Has("last-run") { // a script, or a page of an earlier release
+			return s.RunNow(ctx, name)
+		}
+		return s.RunOnce(ctx, name, last)
+	}
+	err = fmt.Errorf("%w: this process does not define the schedule %q", schedule.ErrNoEntry, cut(name, excerptSize))
 	for _, s := range h.options.Schedulers {
 		if errors.Is(err, schedule.ErrNoEntry) && schedulerKey(s) == r.PostFormValue("scheduler") {
-			err = h.logChange(ctx, s.RunNow(ctx, name), "schedule run from web UI", "scheduler", s.Name(), "entry", cut(name, excerptSize))
+			err = h.logChange(ctx, run(s), "schedule run from web UI", "scheduler", s.Name(), "entry", cut(name, excerptSize))
 		}
 	}
 	switch {
+	case errors.Is(err, schedule.ErrAlreadyRun):
+		text := fmt.Sprintf("A job of “%s” had already been enqueued since you opened the page, so no other was.", cut(name, excerptSize))
+		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: text, Back: readScheduleQuery(r).String()})
 	case errors.Is(err, settle.ErrDuplicate):
 		h.refuse(w, r, http.StatusConflict, "Nothing was enqueued, because another job holds the unique key of this schedule's job.")
 	case err != nil:

@@ -3,6 +3,7 @@ package settleui
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -110,6 +111,7 @@ func (s storedQuery) String() string {
 type storedRow struct {
 	schedule.Stored
 	Type, Arguments, Failure, QueueAddress string
+	Ticket                                 ticket
 }
 
 // storedPage is the view of one page of stored schedules.
@@ -157,7 +159,7 @@ func (h *handler) showStored(w http.ResponseWriter, r *http.Request, at address)
 
 func (h *handler) describeStored(s schedule.Stored) storedRow {
 	job, unreadable := s.Job()
-	row := storedRow{Stored: s, Type: cut(job.Type, excerptSize), Arguments: hiddenText}
+	row := storedRow{Stored: s, Type: cut(job.Type, excerptSize), Arguments: hiddenText, Ticket: newTicket()}
 	if h.sees.Arguments {
 		row.Arguments = cut(strings.ToValidUTF8(string(job.Body), ""), excerptSize)
 	}
@@ -185,15 +187,33 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 	if !known {
 		err = unknownAction(do)
 	}
-	if err == nil {
-		ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
-		defer cancel()
-		name := r.PostFormValue("entry")
-		err = h.logChange(ctx, change.apply(store.Store, ctx, name), change.logged, "store", store.key, "entry", cut(name, excerptSize))
-	}
-	if err != nil {
+	t, invalid := readTicket(r.PostFormValue(ticketField))
+	if err := cmp.Or(err, invalid); err != nil {
 		h.fail(w, r, err)
 		return
 	}
-	redirect(w, readStoredQuery(r, store).String()+"&result="+do)
+	if t != "" {
+		t += ticket(do) // a row's buttons share one form
+	}
+	back := readStoredQuery(r, store).String()
+	if !h.useTicket(r.Context(), t) {
+		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: submittedText + " " + change.report, Back: back})
+		return
+	}
+	ctx, cancel := detach(r.Context())
+	defer cancel()
+	name := r.PostFormValue("entry")
+	err = h.logChange(ctx, change.apply(store.Store, ctx, name), change.logged, "store", store.key, "entry", cut(name, excerptSize))
+	if err != nil {
+		h.returnTicket(ctx, t)
+	}
+	switch {
+	case do == "delete" && errors.Is(err, schedule.ErrNoEntry):
+		text := fmt.Sprintf("The schedule “%s” had already been deleted.", cut(name, excerptSize))
+		h.showDone(w, r, http.StatusGone, alreadyDone{Text: text, Back: back})
+	case err != nil:
+		h.fail(w, r, err)
+	default:
+		redirect(w, back+"&result="+do)
+	}
 }

@@ -88,7 +88,7 @@ func TestStoredSchedules_PauseResumeRunAndDelete(t *testing.T) {
 		assert.Equal(t, strings.TrimSpace(name), left[0].Name)
 		assert.Contains(t, d.log.String(), `msg="stored schedule deleted from web UI"`)
 
-		assert.Equal(t, http.StatusNotFound, v.post(storedView, "do", "delete", "entry", name).code)
+		assert.Equal(t, http.StatusGone, v.post(storedView, "do", "delete", "entry", name).code)
 		assert.Equal(t, http.StatusBadRequest, v.post(storedView, "do", "forget", "entry", left[0].Name).code)
 		for _, other := range []string{schedulesView + "&store=other", schedulesView + "&store=", schedulesView} {
 			assert.Equal(t, http.StatusNotFound, v.post(other, "do", "pause", "entry", left[0].Name).code, other)

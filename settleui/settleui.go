@@ -137,6 +137,7 @@ type server struct {
 	host     string
 	began    time.Time
 	recorder recorder
+	used     usedTickets
 	origin   http.CrossOriginProtection
 
 	mu    sync.Mutex // guards works

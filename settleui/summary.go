@@ -245,9 +245,36 @@ func (t tabs) Causes() string {
 
 // Letters returns the address of the dead letters by cause, with the same filters.
 func (t tabs) Letters() string {
-	to := t.At.selection()
+	to := t.At.list()
 	to.State = ""
 	return to.String()
+}
+
+// States returns the tabs for the counts of a queue's states. The first one sums up the waiting states.
+func (t tabs) States(counts []count) []count {
+	if !t.Summary.findsWaiting() {
+		return counts
+	}
+	waiting := count{State: string(sqlq.JobWaiting), Address: t.Summary.listOf(sqlq.JobWaiting)}
+	var marks string
+	isCounted := true
+	for _, c := range counts {
+		if sqlq.JobWaiting.Includes(sqlq.JobState(c.State)) && c.Unknown == "" {
+			waiting.n += c.n
+			marks += c.Text
+			isCounted = isCounted && c.Text != ""
+		}
+	}
+	switch {
+	case !isCounted:
+	case strings.Contains(marks, "+"):
+		waiting.Text = number(waiting.n) + "+"
+	case strings.Contains(marks, "~"):
+		waiting.Text = approximate(waiting.n)
+	default:
+		waiting.Text = number(waiting.n)
+	}
+	return append([]count{waiting}, counts...)
 }
 
 // Tab returns the address of another state's list, with the same filters.

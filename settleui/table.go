@@ -10,12 +10,13 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file lists the jobs of all queues of a table. table_actions.go changes them.
+// This file lists the jobs of all queues of a table.
 
 const (
 	// tableTimeout limits the queries of a page. Those of a confirmation may read every unfinished row.
@@ -46,9 +47,11 @@ func (q queue) checkScope(at address) error {
 	switch {
 	case q.whole == nil && at.Since+at.Until+at.Queues != "":
 		return inputError{errors.New("only the list of all queues has filters by time and by queue; open All jobs")}
+	case at.Due && !q.findsWaiting():
+		return inputError{errors.New("this queue cannot list the failed jobs that are due; open its Retrying tab")}
 	case q.whole == nil:
 		return nil
-	case at.ID+at.Job+at.Letter != "" || at.Known || at.View != "" && at.View != "causes":
+	case at.ID+at.Job+at.Letter != "" || at.View != "" && at.View != "causes":
 		return inputError{errors.New("the list of all queues has no such page or filter; open a queue, or use Search to find an ID")}
 	}
 	return q.checkState(at.State)
@@ -115,6 +118,15 @@ func (m tableMembers) omitting(skipped []tablejobs.Skip) omissions {
 		o.Skipped = append(o.Skipped, note)
 	}
 	return o
+}
+
+// selecting returns the queues that match the patterns, for package action.
+func (m tableMembers) selecting(patterns []string) *action.Table {
+	t := &action.Table{Jobs: m.table.jobs, Groups: m.groups, Queues: patterns, Consumers: make(map[string]sqlq.Browser)}
+	for name, q := range m.consumed {
+		t.Consumers[name] = q.jobs
+	}
+	return t
 }
 
 // queue returns the queue with the given name. group is the same name, or that of its dead-letter group.
@@ -234,7 +246,7 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	var page tablejobs.Page
 	filter, err := members.filter(at)
 	if err == nil {
-		page, err = q.wholeAt(at).Page(ctx, filter, at.After, listSize, previewSize)
+		page, err = q.whole.Page(ctx, filter, at.After, listSize, previewSize)
 	}
 	view.Err = explainTableError(ctx, err)
 	view.Rows = h.tableRows(ctx, members, at, page.Jobs)

@@ -3,14 +3,9 @@ package settleui
 import (
 	"context"
 	"errors"
-	"maps"
 	"net/http"
-	"slices"
-	"sync"
 
-	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -26,14 +21,12 @@ var failedStates = []sqlq.JobState{sqlq.JobRetrying, sqlq.JobDead}
 type tableCausesPage struct {
 	frame
 	omissions
+	causeCount
 	At                  address
 	Label               string
 	List, Causes, Clear string // addresses
 	Filters             []figure
 	Rows                []tableCause
-	Hidden              int // the causes beyond causesShown
-	Jobs                int
-	Partial             bool // further jobs were not read
 	Err                 error
 
 	failed address // the list of the waiting jobs that have failed
@@ -47,7 +40,7 @@ type tableCause struct {
 }
 
 func (h *handler) showTableCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
-	view := tableCausesPage{frame: h.frame("Retries and dead letters by cause", r), At: at.list(), Label: q.Label}
+	view := tableCausesPage{frame: h.frame("Retries and dead letters by cause", r), causeCount: newCauseCount(at), At: at.list(), Label: q.Label}
 	view.At.Final = ""
 	view.failed = q.failedJobs(at)
 	view.List = view.At.String()
@@ -57,13 +50,9 @@ func (h *handler) showTableCauses(w http.ResponseWriter, r *http.Request, q queu
 	view.Causes = tabs{At: view.At}.Causes()
 	view.Clear = q.Causes()
 	view.Filters = view.At.filters()
-	ctx, cancel := context.WithTimeout(r.Context(), tableTimeout)
+	ctx, cancel := context.WithTimeout(r.Context(), view.limit(tableTimeout))
 	defer cancel()
-	members := h.membersOf(ctx, q)
-	pages, err := view.read(ctx, members)
-	view.Err = explainTableError(ctx, err)
-	view.omissions = members.omitting(pages[0].Skipped)
-	view.group(members, pages)
+	view.Err = explainTableError(ctx, view.load(ctx, h.membersOf(ctx, q)))
 	h.render(w, statusOf(view.Err), "tablecauses", view)
 }
 
@@ -75,66 +64,60 @@ func (v *tableCausesPage) listOf(state sqlq.JobState) address {
 	return v.At.inState(string(state))
 }
 
-// read returns the newest jobs in each of failedStates.
-func (v *tableCausesPage) read(ctx context.Context, m tableMembers) ([]tablejobs.Page, error) {
-	pages := make([]tablejobs.Page, len(failedStates))
-	errs := make([]error, len(failedStates))
-	var reading sync.WaitGroup
-	for i, state := range failedStates {
-		at := v.listOf(state)
-		filter, err := m.filter(at)
-		if errs[i] = err; err != nil {
-			break
+// load groups the newest jobs in each of failedStates.
+func (v *tableCausesPage) load(ctx context.Context, m tableMembers) error {
+	v.omissions = m.omitting(nil)
+	complete := make(map[sqlq.JobState]bool)
+	for _, state := range failedStates {
+		var err error
+		complete[state], err = v.addState(ctx, m, state)
+		if state == sqlq.JobRetrying && errors.Is(err, errors.ErrUnsupported) { // the table does not record retries
+			complete[state] = true
+		} else if err != nil {
+			return err
 		}
-		reading.Go(func() { pages[i], errs[i] = m.table.wholeAt(at).Page(ctx, filter, "", maxGrouped, 1) })
 	}
-	reading.Wait()
-	if errs[1] == nil && errors.Is(errs[0], errors.ErrUnsupported) { // the table does not record retries
-		return pages, nil
-	}
-	return pages, errors.Join(errs...)
-}
-
-func (v *tableCausesPage) group(m tableMembers, pages []tablejobs.Page) {
-	groups := triage.CauseGroups{}
-	counts := make(map[*triage.CauseGroup][]int)
-	queues := make(map[*triage.CauseGroup]map[string]bool)
-	for i, page := range pages {
-		for _, j := range page.Jobs {
-			g := groups.Add(&deadletter.Letter{ID: j.ID, Message: j.Message, Cause: j.Cause})
-			if counts[g] == nil {
-				counts[g] = make([]int, len(pages))
-				queues[g] = make(map[string]bool)
-			}
-			counts[g][i]++
-			queues[g][cut(m.nameOf(j.Queue, j.Group), excerptSize)] = true
-		}
-		v.Jobs += len(page.Jobs)
-		v.Partial = v.Partial || page.Next != ""
-	}
-	sorted := groups.Sorted()
-	v.Hidden = max(len(sorted)-causesShown, 0)
-	for _, g := range sorted[:len(sorted)-v.Hidden] {
-		row := tableCause{Text: causeText(g), MoreQueues: max(len(queues[g])-queuesOfCause, 0)}
-		row.Queues = slices.Sorted(maps.Keys(queues[g]))[:len(queues[g])-row.MoreQueues]
-		for _, name := range g.Types {
-			row.Types = append(row.Types, cut(name, excerptSize))
-		}
-		for i, n := range counts[g] {
-			row.Counts = append(row.Counts, v.countOf(g, failedStates[i], n, pages[i].Next != ""))
+	for _, c := range v.shown() {
+		row := tableCause{Text: causeText(c), Types: cutAll(c.Types), MoreQueues: max(len(c.Queues)-queuesOfCause, 0)}
+		row.Queues = cutAll(c.Queues[:len(c.Queues)-row.MoreQueues])
+		for _, state := range failedStates {
+			row.Counts = append(row.Counts, v.countOf(c, state, !complete[state]))
 		}
 		v.Rows = append(v.Rows, row)
 	}
+	return nil
+}
+
+// addState counts the jobs of one column.
+func (v *tableCausesPage) addState(ctx context.Context, m tableMembers, state sqlq.JobState) (complete bool, err error) {
+	filter, err := m.filter(v.listOf(state))
+	if err != nil {
+		return false, err
+	}
+	table := m.selecting(nil)
+	return v.add(func(after string) (failures []action.Failure, next string, err error) {
+		page, err := m.table.whole.Page(ctx, filter, after, maxGrouped, 1)
+		if state == sqlq.JobRetrying && after == "" {
+			v.omissions = m.omitting(page.Skipped)
+		}
+		for _, j := range page.Jobs {
+			j.Status = state
+			failures = append(failures, action.OfJob(&j.Job, table.NameOf(j.Queue, j.Group)))
+		}
+		return failures, page.Next, err
+	})
 }
 
 // countOf returns the cell of a cause's jobs in one state.
-func (v *tableCausesPage) countOf(g *triage.CauseGroup, state sqlq.JobState, n int, atLeast bool) count {
-	c := count{State: string(state), Text: number(n)}
+func (v *tableCausesPage) countOf(cause *action.Cause, state sqlq.JobState, atLeast bool) count {
+	c := count{State: string(state), Text: number(cause.ByState[state])}
 	if atLeast {
 		c.Text += "+"
 	}
-	if n > 0 || atLeast {
-		c.Address = v.listOf(state).withCause(g.ID).String()
+	if cause.ByState[state] > 0 || atLeast {
+		to := v.listOf(state)
+		to.Cause = cause.ID
+		c.Address = to.String()
 	}
 	return c
 }

@@ -1,14 +1,16 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/settlemq/settle/internal/action"
 )
 
 const (
@@ -18,54 +20,42 @@ const (
 	maxHops   = 8                // redirects that look for the replica that runs an operation
 )
 
-// task performs an operation, and calls update with its counts so far.
-type task func(ctx context.Context, update func(tally)) error
-
-// tally counts the outcome of a task.
-type tally struct {
-	total, done, refused int     // total is 0 if it is unknown
-	expired              int     // dead letters that a redrive has left
-	reasons              []error // for the first of the refused
-}
-
 // work is a running or finished operation on jobs or dead letters. It continues when the browser
 // leaves. It ends with the process, which loses nothing.
 type work struct {
 	id     string
 	place  string // the Name of the queue or dead-letter queue
-	action *action
+	action *button
 	total  int // as confirmed; 0 if unknown
 	cancel context.CancelFunc
 	done   chan struct{} // closed when it has ended
 
-	mu    sync.Mutex // guards the fields below
-	tally tally
-	err   error
-	ended time.Time
+	mu     sync.Mutex // guards the fields below
+	result action.Result
+	err    error
+	ended  time.Time
 }
 
 // startWork applies an action to the jobs or dead letters that the address and the form select.
 func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at address, do string) {
-	a, err := q.action(at, strings.TrimSuffix(do, filteredSuffix))
-	var run task
-	switch {
-	case err != nil:
-	case q.whole != nil:
-		run, err = h.tableTask(r, q, at, a)
-	case at.isDead():
-		run, err = h.letterTask(r, q, at, a)
-	default:
-		run, err = jobTask(r, q, at, a)
+	b, err := q.action(at, strings.TrimSuffix(do, filteredSuffix))
+	var s submission
+	if err == nil {
+		s, err = h.readSubmission(r, q, at, b)
 	}
 	if err != nil {
 		h.fail(w, r, err)
 		return
 	}
+	if !h.useTicket(r.Context(), s.ticket) {
+		h.showSubmitted(w, r, http.StatusConflict, at, s.ticket)
+		return
+	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
-	made := &work{id: rand.Text(), place: h.placeOf(q, at), action: a, cancel: cancel, done: make(chan struct{})}
-	made.total, _ = strconv.Atoi(r.PostFormValue("total"))
+	made := &work{id: string(cmp.Or(s.ticket, newTicket())), place: h.placeOf(q, at), action: b, total: s.Within.Count, cancel: cancel, done: make(chan struct{})}
 	if !h.begin(made) {
 		cancel()
+		h.returnTicket(r.Context(), s.ticket)
 		h.refuse(w, r, http.StatusConflict, "Another operation is running on this queue. Wait for it, or stop it.")
 		return
 	}
@@ -74,7 +64,11 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 	go func() {
 		defer close(made.done)
 		defer cancel()
-		t := made.end(run(ctx, made.update))
+		result, err := s.apply(ctx, made.update)
+		if isIncomplete := err != nil || result.Failed > 0; result.Done == 0 || isIncomplete && q.mayResume(b) {
+			h.returnTicket(ctx, s.ticket)
+		}
+		t := made.end(result, err)
 		if at.isDead() {
 			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "expired", t.Expired, "error", made.err)
 		} else {
@@ -84,16 +78,36 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 	showEnd(w, r, at, made)
 }
 
+// mayResume reports whether submitting a confirmation again leaves alone what it has changed before.
+func (q queue) mayResume(b *button) bool {
+	if b != runAgain {
+		return b != runNow // the jobs may be retrying again
+	}
+	t := q.jobs.Table() // see sqlq.JobChange.Once
+	return q.findsWaiting() && t.Unique != "" && t.Group != "" && t.RetryAfter != ""
+}
+
+// showSubmitted says that a confirmation was submitted before, with its result if this process has it.
+func (h *handler) showSubmitted(w http.ResponseWriter, r *http.Request, status int, at address, t ticket) {
+	page := alreadyDone{Text: submittedText, Back: at.result().String()}
+	if first := h.findWork("", string(t)); first != nil {
+		first.await(r.Context())
+		page.Report = h.sees.report(first.report())
+		if page.Report.Running {
+			page.Report.Progress = first.address(at)
+		}
+	}
+	h.showDone(w, r, status, page)
+}
+
 // workAttrs describes an operation for the audit log.
 func workAttrs(r *http.Request, at address, w *work) []any {
-	attrs := []any{"operation", w.id, "place", w.place, "asked", w.action.Do}
+	attrs := []any{"operation", w.id, "place", w.place, "asked", w.action.Do()}
 	switch {
 	case !at.isDead():
 		attrs = append(attrs, "state", at.State)
 	case at.Letter != "":
 		attrs = append(attrs, "letters", "id "+at.Letter)
-	case at.Known:
-		attrs = append(attrs, "letters", "cause "+strconv.Quote(at.Reason))
 	case len(r.PostForm["pick"]) > 0 || len(at.filters()) > 0:
 		attrs = append(attrs, "letters", "selected")
 	default:
@@ -165,17 +179,22 @@ func (h *handler) findWork(place, id string) *work {
 
 // showEnd redirects to the list if the operation ends soon, and otherwise to its progress.
 func showEnd(w http.ResponseWriter, r *http.Request, at address, made *work) {
-	select {
-	case <-made.done:
-	case <-time.After(patience):
-	case <-r.Context().Done():
-	}
+	made.await(r.Context())
 	redirect(w, made.address(at))
+}
+
+// await waits briefly for w to end.
+func (w *work) await(ctx context.Context) {
+	select {
+	case <-w.done:
+	case <-time.After(patience):
+	case <-ctx.Done():
+	}
 }
 
 // address returns the progress page of w, or the list with the result once w has ended.
 func (w *work) address(from address) string {
-	to := from.list()
+	to := from.result()
 	if w.hasEnded() {
 		to.Result = w.report().summary()
 	} else {
@@ -228,14 +247,15 @@ func (h *handler) serveWork(w http.ResponseWriter, r *http.Request, q queue, at 
 	h.render(w, http.StatusOK, "work", view)
 }
 
-func (w *work) update(t tally) {
+func (w *work) update(r action.Result) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.tally = t
+	w.result = r
 }
 
-func (w *work) end(err error) report {
+func (w *work) end(result action.Result, err error) report {
 	w.mu.Lock()
+	w.result = result
 	w.err = err
 	w.ended = time.Now()
 	w.mu.Unlock()

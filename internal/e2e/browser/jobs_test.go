@@ -147,15 +147,17 @@ func (o *jobService) await(t *testing.T, state sqlq.JobState, n int) {
 // views returns the address of each kind of page.
 func (o *jobService) views() map[string]string {
 	source := o.url + "?source=" + url.QueryEscape(o.emails.Name())
+	_, greylisted := reason.Group("smtp: 451 4.7.1 greylisted, try again later")
 	return map[string]string{
-		"queues": o.url, "jobs": source + "&state=retrying", "job": source + "&job=1", "confirm": source + "&state=scheduled&ask=priority",
+		"waiting": source + "&state=waiting",
+		"queues":  o.url, "jobs": source + "&state=retrying", "job": source + "&job=1", "confirm": source + "&state=scheduled&ask=priority",
 		"dead": source + "&state=dead", "letters": source, "edit": source + "&letter=10&edit=",
 		"limits": o.url + "?view=limits", "control": o.url + "?view=limits&queue=jobs/emails",
 		"workers": o.url + "?view=workers", "history": o.url + "?view=history",
 		"search": o.url + "?view=search&text=a", "causes": source + "&state=retrying&view=causes", "table": o.url + "?source=table+jobs&state=scheduled",
 		"all-causes": o.url + "?source=table+jobs&state=retrying&view=causes", "all-dead": o.url + "?source=table+jobs&state=dead&queues=e*",
 		"failed": source + "&state=retrying&due=", "dead-causes": source + "&key=acme",
-		"confirm-cause": source + "&state=retrying&due=&type=email.receipt&ask=cancel&cause=" + reason.AnyID,
+		"confirm-cause": source + "&state=retrying&due=&type=email.receipt&ask=cancel&cause=" + greylisted,
 		"schedules":     o.url + "?view=schedules", "outbox": o.url + "?view=outbox", "services": o.url + "?view=services",
 	}
 }
