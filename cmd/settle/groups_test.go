@@ -5,6 +5,7 @@ import (
 	"errors"
 	"html"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -144,8 +145,14 @@ func (p webPage) text() string {
 	return strings.Join(strings.Fields(html.UnescapeString(htmlTag.ReplaceAllString(p.html, " "))), " ")
 }
 
-// confirm submits a confirmation. The operation may continue after it returns.
-func (p webPage) confirm(t *testing.T) (location string) {
+// answer is the response to a form.
+type answer struct {
+	ui http.Handler
+	*httptest.ResponseRecorder
+}
+
+// submit posts the page's form, with some of its fields replaced.
+func (p webPage) submit(t *testing.T, replaced url.Values) answer {
 	t.Helper()
 	target := formTarget.FindStringSubmatch(p.html)
 	require.NotNil(t, target, p.text())
@@ -153,24 +160,38 @@ func (p webPage) confirm(t *testing.T) (location string) {
 	for _, field := range formField.FindAllStringSubmatch(p.html, -1) {
 		form.Add(field[1], html.UnescapeString(field[2]))
 	}
+	maps.Copy(form, replaced)
 	r := httptest.NewRequest(http.MethodPost, "/"+html.UnescapeString(target[1]), strings.NewReader(form.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	w := httptest.NewRecorder()
-	uitest.Local(p.ui).ServeHTTP(w, r)
-	require.Equal(t, http.StatusSeeOther, w.Code, w.Body.String())
-	return w.Header().Get("Location")
+	a := answer{p.ui, httptest.NewRecorder()}
+	uitest.Local(p.ui).ServeHTTP(a, r)
+	return a
+}
+
+// await returns when the operation that the form has started has ended.
+func (a answer) await(t *testing.T) {
+	t.Helper()
+	location := a.Header().Get("Location")
+	if !strings.Contains(location, "work=") {
+		return
+	}
+	require.Eventually(t, func() bool {
+		return !strings.Contains(visit(a.ui, "", location[1:]).html, "In progress")
+	}, services.Patience(time.Minute), 20*time.Millisecond)
+}
+
+// confirm submits a confirmation. The operation may continue after it returns.
+func (p webPage) confirm(t *testing.T) answer {
+	t.Helper()
+	a := p.submit(t, nil)
+	require.Equal(t, http.StatusSeeOther, a.Code, a.Body.String())
+	return a
 }
 
 // confirmAndWait is like confirm, but returns when the operation has ended.
 func (p webPage) confirmAndWait(t *testing.T) {
 	t.Helper()
-	location := p.confirm(t)
-	if !strings.Contains(location, "work=") {
-		return
-	}
-	require.Eventually(t, func() bool {
-		return !strings.Contains(visit(p.ui, "", location[1:]).html, "In progress")
-	}, services.Patience(time.Minute), 20*time.Millisecond)
+	p.confirm(t).await(t)
 }
 
 func TestAllJobs_SparesTheFinishedRowsOfACustomTable(t *testing.T) {

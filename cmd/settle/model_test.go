@@ -132,10 +132,11 @@ func (w *world) check() {
 		o.checkAction(redriving, everything(sqlq.JobDead))
 		o.checkAction(cancelling, everything(choose(w.Rand, cancelling.states...)))
 		for _, a := range []modelAction{choose(w.Rand, deleting, cancelling), choose(w.Rand, harmless...)} {
-			if c := w.chooseFor(a); c.state != sqlq.JobCompleted || w.table.ProcessedAt != "" {
+			if c := w.chooseFor(a); w.offers(a, c) {
 				o.checkAction(a, c)
 			}
 		}
+		o.checkUI()
 	}
 	w.checkCauseLinks()
 	w.checkCauseHint()
@@ -147,9 +148,6 @@ func (w *world) check() {
 // checkAction applies an action in the UI, and in the command if it knows as much.
 func (o observer) checkAction(a modelAction, c choice) {
 	o.pattern = c.pattern
-	if a.ask == "priority" && o.table.Priority == "" {
-		return
-	}
 	inUI := o.actInUI(a, c)
 	o.checkChanged("the UI's "+a.ask, a, c, inUI)
 	if o.inService || a.command == nil {
@@ -157,7 +155,7 @@ func (o observer) checkAction(a modelAction, c choice) {
 	}
 	byCommand := o.actInCommand(a, c)
 	o.checkChanged("the command's "+a.ask, a, c, byCommand)
-	if c.group == nil && (a.ask == deleting.ask || a.ask == cancelling.ask) {
+	if c.group == nil || c.state != sqlq.JobDead && byCommand != nil { // the command may reject a name
 		require.Equal(o.t, inUI, byCommand, "the UI and the command %s different %v", a.ask, c)
 	}
 }
@@ -246,12 +244,18 @@ func (w *world) confirmAll(ui http.Handler, list, ask string) (confirmed int, ch
 	}
 	asked.html += `<input type="hidden" name="priority" value="7">`
 	asked.confirmAndWait(w.t)
+	w.checkOnce(asked)
+	keys := w.copyKeys()
 	changed, added := w.undo()
+	added -= keys
 	if total[1] == "" { // a large selection of dead letters is confirmed as all that match
 		total[1] = strconv.Itoa(len(listed(ui, list)))
 	}
 	confirmed = w.number(total[1])
 	require.LessOrEqual(w.t, len(changed)+added, confirmed, "%s changed more than was confirmed: %s", ask, list)
+	if ask == "again" {
+		require.Equal(w.t, confirmed, added, "the copies of %s", list)
+	}
 	return confirmed, changed
 }
 
