@@ -3,6 +3,7 @@ package rabbit
 import (
 	"context"
 	"fmt"
+	"regexp"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
@@ -42,6 +43,9 @@ func (q *QuorumQueue) Prepare(ctx context.Context, o settle.Options) error {
 	return nil
 }
 
+// plainWord matches a name that needs no quotes in a command.
+var plainWord = regexp.MustCompile(`^\w[\w.:/-]*$`)
+
 // checkOperatorsQueues checks the queues that a publish needs, after the server has denied a
 // declaration. If one is missing, it returns denied with another fix. A user who may only publish cannot
 // inspect them, but the server returns a message for a missing queue.
@@ -52,7 +56,11 @@ func (o *opening) checkOperatorsQueues(ctx context.Context, denied error) error 
 	}
 	err := o.decl.hasAll(ctx, o.name(), &needed)
 	if isCode(err, amqp.NotFound) {
-		return fmt.Errorf(`%w; or have an operator import the output of "settle definitions %s"`, denied, o.queue)
+		argument := "QUEUE"
+		if plainWord.MatchString(o.queue) {
+			argument = o.queue
+		}
+		return fmt.Errorf(`%w; or have an operator import the output of "settle definitions %s"`, denied, argument)
 	}
 	return err
 }
