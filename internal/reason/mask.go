@@ -75,6 +75,10 @@ type word struct {
 	qualifier string // the word before label, if one space separates them
 	rest      string // the remainder of the cause
 	isEncoded bool   // text is an IPv6 address or in Base64
+
+	// A phrase ends at a colon and a space. These fields describe the one that label is in, up to label.
+	phraseWords   int  // its length; 0 for the first word of the cause
+	followsLookup bool // it has one of the lookupWords
 }
 
 // next returns the word after w, which begins at start in the remainder of the cause.
@@ -82,6 +86,14 @@ func (w word) next(cause string, start int) word {
 	next := word{space: cause[:start], label: w.text}
 	if w.space == " " {
 		next.qualifier = w.label
+	}
+	if w.rest != "" { // w is a word
+		next.phraseWords = 1
+		next.followsLookup = lookupWords[strings.ToLower(w.text)]
+		if !w.startsPhrase() {
+			next.phraseWords += w.phraseWords
+			next.followsLookup = next.followsLookup || w.followsLookup
+		}
 	}
 	end := start + wordLength(cause[start:])
 	for _, from := range []int{len(strings.TrimRight(next.space, ":+/")), start} { // both may begin with punctuation

@@ -219,3 +219,44 @@ func FuzzGroup(f *testing.F) {
 		assert.Contains(t, cause, Part(text))
 	})
 }
+
+func TestGroup_KeepsLongCodesApart(t *testing.T) {
+	forms := map[[2]string][]string{
+		{"23505", "40001"}: {
+			"pq: %s", "save order 48151: pq: %s", "twilio: %s: invalid number", "twilio: %s too many requests", "send the text: %s: invalid",
+			"send the text: %s The number is invalid", "API error: %s", "send failed: %s", "pq: could not commit (%s)", "[%s] rejected", "%s",
+			"%s (HY000): lock wait", "status=%s", "step 1\npq: %s", "db2: SQLCODE=-%s",
+		},
+		{"ORA-00001", "ORA-12541"}:      {"%s", "%s: no listener", "insert order: %s: no listener", "save order: %s", "failed with %s", "query (%s)"},
+		{"E11000", "E11001"}:            {"write exception: [%s duplicate key]", "mongo: %s duplicate key"},
+		{"AADSTS50011", "AADSTS700016"}: {"oauth2: %s: rejected"},
+		{"131026", "131047"}:            {"error code %s"},
+	}
+	for codes, all := range forms {
+		for _, form := range all {
+			first, id := Group(fmt.Sprintf(form, codes[0]))
+			assert.Contains(t, first, codes[0], form)
+			assert.False(t, Has(fmt.Sprintf(form, codes[1]), id), form)
+		}
+	}
+}
+
+func TestGroup_MergesIDsAndAmounts(t *testing.T) {
+	forms := map[[2]string][]string{
+		{"48151", "9020"}: {
+			"order %s: no stock", "order: %s", "order: %s: no stock", "order not found: %s", "order not found (%s)", "cannot ship parcel: %s",
+			"amount: %s", "total: %s", "insufficient funds: %s", "declined: %s EUR", "declined: $%s", "import: %s rows rejected", "import: %s of 99999",
+			"timeout: %s ms", "%s is not a customer", "items[%s]: empty", "id: 7, tax: %s", "zip code %s", "dial: db:%s", "pq: 23505: order %s",
+		},
+		{"ORD-48151", "ORD-9020"}: {"%s: no stock", "ship: %s", "order %s failed"},
+		{"AB-48151", "AB-9020"}:   {"no stock for %s", "parcel not found: %s", "order: %s", "ship %s: no address"},
+		{"48151623", "90201234"}:  {"shipment: %s", "%s: no stock"},
+	}
+	for values, all := range forms {
+		for _, form := range all {
+			first, _ := Group(fmt.Sprintf(form, values[0]))
+			second, _ := Group(fmt.Sprintf(form, values[1]))
+			assert.Equal(t, first, second)
+		}
+	}
+}

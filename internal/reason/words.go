@@ -13,11 +13,10 @@ var (
 	// codeLabels precede a code of up to three digits.
 	codeLabels = setOf("status code error err errno exception http smtp exit signal reason result rc state sqlstate " +
 		"response returned responded replied answered got want expected unexpected with version exitcode errcode errorcode statuscode retcode")
-	// codeQualifiers may precede "code" if a longer code follows. A zip code is no code of an error.
-	codeQualifiers = setOf("error err status response result reason return exit decline failure with failed sql api")
 	// idLabels precede a value that identifies or measures something.
 	idLabels = setOf("id request req trace token session ref reference transaction order user customer account tenant " +
-		"invoice payment item product sku line row offset position attempt after size length amount balance crashes")
+		"invoice payment item product sku line row offset position attempt after size length amount balance crashes " +
+		"total price quantity count funds fee cost pid")
 	units = setOf("ns µs us ms s m h d b kb mb gb kib mib gib st nd rd th " +
 		"milliseconds seconds minutes hours days bytes characters rows items records attempts times")
 	dateNames = setOf("Mon Tue Wed Thu Fri Sat Sun Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec")
@@ -47,7 +46,7 @@ func (w *word) varies() bool {
 		return strings.IndexFunc(w.rest[:min(len(w.rest), len(" Jan  2"))], unicode.IsDigit) >= 0
 	case n == 0:
 		return w.isRandom()
-	case n <= 5 && len(number) <= 9 && !strings.ContainsAny(number, ".:") && w.mayBeLongCode(), smtpStatus.MatchString(w.text):
+	case n <= 5 && len(number) <= 9 && !strings.ContainsAny(number, ".:") && w.followsCodeLabel(), n >= 4 && w.isLongCode(), smtpStatus.MatchString(w.text):
 		return false
 	case n >= 4:
 		return true
@@ -82,30 +81,17 @@ func (w *word) isIdentified() bool {
 	return idLabels[name] && (w.space != ": " || name == "id")
 }
 
-// mayBeLongCode reports whether the word is where errors have a code of any length.
-func (w *word) mayBeLongCode() bool {
-	switch w.labelName() {
-	case "sqlstate", "errno":
-		return true
-	case "error":
-		return w.space == " "
-	case "code":
-		qualifier := strings.TrimRight(w.label[:max(0, len(w.label)-len("code"))], "_-")
-		if qualifier == "" {
-			qualifier = w.qualifier
-		}
-		return qualifier == "" || codeQualifiers[strings.ToLower(qualifier)]
-	}
-	return w.qualifier == "Error" && w.space == " (" && digits(w.label) > 0 // MySQL's Error 1062 (23000)
+// hasUnit reports whether a unit follows the word.
+func (w *word) hasUnit() bool {
+	return units[leading(strings.TrimPrefix(w.rest, " "), unicode.IsLetter)]
 }
 
 // isShortCode reports whether a number of up to three digits is a code.
 func (w *word) isShortCode(number string) bool {
 	isStatus := len(number) == 3 && (number[0] == '4' || number[0] == '5') // of HTTP or SMTP
-	unit := leading(strings.TrimPrefix(w.rest, " "), unicode.IsLetter)
 	space := strings.TrimSpace(w.space)
 	switch {
-	case units[unit], strings.HasPrefix(w.rest, "%"):
+	case w.hasUnit(), strings.HasPrefix(w.rest, "%"):
 		return false
 	case codeLabels[w.labelName()], w.label == "HTTP" && isStatus, w.label == "go" && w.space == ":": // the last is a line of code
 		return true
@@ -191,7 +177,7 @@ func readable(text string) float64 {
 // isLongNumber reports whether [Of] replaces every word of this kind, and whether none of them is a code.
 func (w *word) isLongNumber() bool {
 	number := strings.TrimLeftFunc(w.text, func(r rune) bool { return !unicode.IsDigit(r) })
-	return strings.TrimFunc(number, func(r rune) bool { return isHex(r) || r == '-' }) == "" && !w.mayBeLongCode()
+	return strings.TrimFunc(number, func(r rune) bool { return isHex(r) || r == '-' }) == "" && !w.followsCodeLabel()
 }
 
 // servicePort returns the end of an IPv4 address if that is a well-known port, such as ":5432".
