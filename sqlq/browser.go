@@ -42,7 +42,7 @@ type Browser interface {
 	// Use SelectJobs before [Browser].ChangeJobs, [Browser].Jobs to browse or search one state,
 	// and [Queue].List to visit every message.
 	SelectJobs(ctx context.Context, f JobFilter) ([]string, error)
-	// ChangeJobs applies a change to the jobs with the given row ids, up to 100 per transaction. A
+	// ChangeJobs applies a change to the jobs with the given row ids, in short transactions. A
 	// job that cannot be changed is counted in the result, and the others continue. An error means
 	// that the call ended early; the result then counts the changes known to be committed.
 	ChangeJobs(ctx context.Context, ids []string, c JobChange) (JobResult, error)
@@ -123,7 +123,7 @@ type Job struct {
 // JobFilter selects jobs. Every field that is set must match. Values are compared literally; there
 // are no wildcards.
 type JobFilter struct {
-	// State is required. It may be [JobWaiting] or [JobUnfinished].
+	// State is required, except for deleting jobs. It may be [JobWaiting] or [JobUnfinished].
 	State JobState
 	// Failed selects the waiting jobs that have spent an attempt or have a last error, whether or not
 	// they are due. Those that are not yet due are listed first.
@@ -203,6 +203,8 @@ const (
 	// enqueues another copy, unless it has the same JobChange.Once.
 	// Columns that the [Table] does not name are not copied.
 	JobRunAgain JobAction = "again"
+	// JobDelete deletes a job in any state but running, as a queue's DeleteJobs method does.
+	JobDelete JobAction = "delete"
 )
 
 // JobChange describes a change to jobs.
@@ -217,6 +219,9 @@ type JobChange struct {
 	// copy each job at most once, and skip it afterwards with an error that matches [settle.ErrDuplicate].
 	// Once has no effect in a table without the Unique, Group and RetryAfter columns.
 	Once string
+	// DeadLetter is the queue's dead-letter queue, whose jobs JobDelete then also deletes. A separate
+	// table has its own ids, so it is covered only if IfState is JobDead.
+	DeadLetter string
 	// Progress, if set, is called after each transaction, on the caller's goroutine.
 	Progress func(JobResult)
 }

@@ -3,6 +3,8 @@ package batch
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strconv"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -46,61 +48,83 @@ const (
 	isAdded // not a category: the sum of the parts
 )
 
+// What a row of a count stands for.
+const (
+	ofJobs = iota
+	ofChildren
+	ofErased
+)
+
 // finalStates has the final state of each category that has one.
 var finalStates = [isAdded]sqlq.FinalState{
 	isSucceeded: sqlq.FinalSucceeded, isDropped: sqlq.FinalDropped, isDead: sqlq.FinalDead, isExpired: sqlq.FinalExpired, isCancelled: sqlq.FinalCancelled,
 }
 
-// category returns the category of a member t in the job table. A processed row that says "dead"
-// was redriven and then handled by an older release, so its outcome is unknown. So is that of a dead
-// letter that a consumer has processed: it is outside the batch's queues, and has had two attempts.
+// category returns the category of a member t in the job table.
 func (s *store) category() string {
-	text := fmt.Sprintf("CASE WHEN %s IS NULL THEN CASE WHEN %s THEN %d ELSE %d END", s.column(schema.RoleProcessedAt), s.live(), isPending, isDead)
-	text += fmt.Sprintf(" WHEN %s > 2 AND (%s) IS NOT TRUE THEN %d", s.column(schema.RoleAttempt), s.live(), isUnknown)
-	for _, c := range []int{isSucceeded, isDropped, isExpired, isCancelled} {
-		text += fmt.Sprintf(" WHEN %s = '%s' THEN %d", s.column(schema.RoleFinalState), finalStates[c], c)
-	}
-	return fmt.Sprintf("%s ELSE %d END", text, isUnknown)
+	return schema.MemberOutcome(s.layout, s.parts, func(outcome sqlq.FinalState) string {
+		switch outcome {
+		case schema.MemberPending:
+			return strconv.Itoa(isPending)
+		case schema.MemberUnknown:
+			return strconv.Itoa(isUnknown)
+		}
+		return strconv.Itoa(slices.Index(finalStates[:], outcome))
+	})
 }
 
-// countByCategory returns a query for each category, the constant isChild, and the number of rows.
-func (s *store) countByCategory(category string, isChild int, from string) string {
-	if d, ok := s.db.Dialect.(schema.InMemorySorter); ok {
-		return fmt.Sprintf("SELECT settle_value, %d, settle_n FROM (%s) AS c", isChild, d.CountBy(category, isAdded, from))
+// countErased returns a query like countByCategory for the erased members whose outcome is known.
+func (s *store) countErased() string {
+	category := "CASE"
+	for c, final := range finalStates {
+		if final != "" {
+			category += fmt.Sprintf(" WHEN part_key LIKE '%s%s %%' THEN %d", schema.ErasedPart, final, c)
+		}
 	}
-	return fmt.Sprintf("SELECT %s, %d, count(*) FROM %s GROUP BY 1", category, isChild, from)
+	return fmt.Sprintf("SELECT %s ELSE %d END, %d, -sum(added) FROM %s WHERE batch_id = :id AND added < 0 GROUP BY 1", category, isUnknown, ofErased, s.parts)
+}
+
+// countByCategory returns a query for each category, the constant of, and the number of rows.
+func (s *store) countByCategory(category string, of int, from string) string {
+	if d, ok := s.db.Dialect.(schema.InMemorySorter); ok {
+		return fmt.Sprintf("SELECT settle_value, %d, settle_n FROM (%s) AS c", of, d.CountBy(category, isAdded, from))
+	}
+	return fmt.Sprintf("SELECT %s, %d, count(*) FROM %s GROUP BY 1", category, of, from)
 }
 
 // count counts the members of a batch. It uses one statement, and so one snapshot: a member that
-// moves between the job table and a dead-letter table is counted once.
-func (s *store) count(ctx context.Context, ex driver.Execer, r row) (Counts, error) {
+// moves between the job table and a dead-letter table is counted once. deadRows is how many of the dead
+// members have not been erased.
+func (s *store) count(ctx context.Context, ex driver.Execer, r row) (c Counts, deadRows int, err error) {
 	child := fmt.Sprintf("CASE state WHEN '%s' THEN %d WHEN '%s' THEN %d WHEN '%s' THEN %d WHEN '%s' THEN %d ELSE %d END",
 		Succeeded, isSucceeded, Failed, isFailedChild, Cancelled, isCancelled, Unknown, isUnknown, isPending)
-	text := s.countByCategory(s.category(), 0, s.members("", ":id")) +
-		" UNION ALL " + s.countByCategory(child, 1, s.batches+" WHERE parent_id = :id") +
-		fmt.Sprintf(" UNION ALL SELECT %d, 0, COALESCE(sum(added), 0) FROM %s WHERE batch_id = :id", isAdded, s.parts)
+	text := s.countByCategory(s.category(), ofJobs, s.members("", ":id")) +
+		" UNION ALL " + s.countByCategory(child, ofChildren, s.batches+" WHERE parent_id = :id") + " UNION ALL " + s.countErased() +
+		fmt.Sprintf(" UNION ALL SELECT %d, 0, COALESCE(sum(added), 0) FROM %s WHERE batch_id = :id AND part_key NOT LIKE '%s%%'", isAdded, s.parts, schema.ErasedPart)
 	if r.deadTable != "" {
 		text += fmt.Sprintf(" UNION ALL SELECT %d, 0, count(*) FROM %s", isDead, s.unprocessed(r.deadTable, ":id"))
 	}
-	var c Counts
 	deleted := 0 // the jobs that were added, minus those that exist
 	fields := [...]*int{&c.Pending, &c.Succeeded, &c.Dropped, &c.Dead, &c.Expired, &c.Cancelled, &c.FailedChildren, &c.Unknown}
-	err := s.query(ctx, ex, text, schema.Args{"id": r.ID}, func(rows driver.Rows) error {
-		var category, isChild, n int
-		if err := rows.Scan(&category, &isChild, &n); err != nil {
+	err = s.query(ctx, ex, text, schema.Args{"id": r.ID}, func(rows driver.Rows) error {
+		var category, of, n int
+		if err := rows.Scan(&category, &of, &n); err != nil {
 			return err
 		}
 		if category == isAdded {
 			deleted += n
 			return nil
 		}
-		if isChild == 0 {
+		if of != ofChildren {
 			deleted -= n
+		}
+		if of == ofJobs && category == isDead {
+			deadRows += n
 		}
 		*fields[category] += n
 		return nil
 	})
 	c.Unknown += max(deleted, 0)
 	c.Total = c.Pending + c.Succeeded + c.Failures() + c.Unknown
-	return c, err
+	return c, deadRows, err
 }

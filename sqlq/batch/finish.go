@@ -130,7 +130,8 @@ func (s *store) verdict(ctx context.Context, tx engine.Execer, id string) (*Stat
 			return nil, err
 		}
 	}
-	if r.Counts, err = s.count(ctx, tx, r); err != nil || r.Pending > 0 || r.Dead != locked {
+	var deadRows int
+	if r.Counts, deadRows, err = s.count(ctx, tx, r); err != nil || r.Pending > 0 || deadRows != locked {
 		return nil, err
 	}
 	switch {

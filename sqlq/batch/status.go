@@ -196,7 +196,7 @@ func (s *store) row(ctx context.Context, id string) (row, error) {
 // status adds the current counts to an unfinished batch.
 func (s *store) status(ctx context.Context, r row) (st Status, err error) {
 	if r.Finished.IsZero() {
-		r.Counts, err = s.count(ctx, s.db.DB, r)
+		r.Counts, _, err = s.count(ctx, s.db.DB, r)
 	}
 	return r.Status, err
 }

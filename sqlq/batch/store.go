@@ -188,17 +188,8 @@ func (s *store) byIndex(from, direction string) string {
 	return from
 }
 
-// live returns the condition that an unprocessed member t is not a dead letter. It ignores the final
-// state, because older releases neither write it when they dead-letter nor clear it when they
-// redrive. A dead letter has had an attempt, has no lease, and is not in a queue of its batch.
-func (s *store) live() string {
-	if !s.layout.Has(schema.RoleGroup) {
-		return "1 = 1"
-	}
-	inQueue := exists(fmt.Sprintf("%s AS p WHERE p.batch_id = %s AND p.queue = %s", s.parts, s.column(schema.RoleBatch), s.group()))
-	now := s.db.Dialect.Now(s.layout.Column(schema.RoleLockedUntil)) // a custom event may leave an expired lease behind
-	return fmt.Sprintf("(%s <= 1 OR %s > %s OR %s)", s.column(schema.RoleAttempt), s.column(schema.RoleLockedUntil), now, inQueue)
-}
+// live returns the condition that an unprocessed member t is not a dead letter.
+func (s *store) live() string { return schema.IsLiveMember(s.layout, s.parts) }
 
 // in returns the condition that a column has one of the states.
 func in(column string, states ...State) string {

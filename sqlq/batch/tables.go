@@ -16,7 +16,7 @@ import (
 // The first table has one row per batch. The second has its parts: one row for each queue of each
 // call that added members. Parts are only inserted, so concurrent calls do not wait for each other.
 // Their sum reveals members that were deleted, and their queues separate waiting members from dead
-// letters.
+// letters. Erasing members inserts parts that keep their outcomes; see [schema.ErasedPart].
 //
 // An unfinished batch also has a guard: a part with an empty queue and key. A transaction that adds
 // members holds a shared lock on the guard, and the transaction that finishes the batch deletes it.

@@ -23,7 +23,7 @@ func (q Queue) CancelIn(ctx context.Context, tx engine.Execer, id string) error 
 	return q.Queue.CancelIn(ctx, tx, id)
 }
 
-// ChangeJobs applies a change to the jobs with the given row ids, up to 100 per transaction. See [sqlq.Browser].
+// ChangeJobs applies a change to the jobs with the given row ids, in short transactions. See [sqlq.Browser].
 func (q Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) (sqlq.JobResult, error) {
 	return q.Queue.ChangeJobs(ctx, ids, c)
 }
@@ -45,6 +45,18 @@ func (q Queue) DeadLetters(name string) deadletter.Queue { return q.Queue.DeadLe
 // DefaultDeadLetter returns the dead-letter group that applies if Options.DeadLetter is empty: the queue's group
 // followed by ".dead". See [engine.Queue.DefaultDeadLetter].
 func (q Queue) DefaultDeadLetter() string { return q.Queue.DefaultDeadLetter() }
+
+// DeleteJobs deletes the jobs that match a filter, with their arguments, headers, errors, steps and results. See
+// [engine.Queue.DeleteJobs].
+func (q Queue) DeleteJobs(ctx context.Context, f sqlq.JobFilter) (sqlq.JobResult, error) {
+	return q.Queue.DeleteJobs(ctx, f)
+}
+
+// DeleteJobsIn is like [Queue.DeleteJobs], but selects and deletes in the caller's transaction. See
+// [engine.Queue.DeleteJobsIn].
+func (q Queue) DeleteJobsIn(ctx context.Context, tx engine.Execer, f sqlq.JobFilter) (sqlq.JobResult, error) {
+	return q.Queue.DeleteJobsIn(ctx, tx, f)
+}
 
 // Depth counts the messages in the queue and its dead-letter queue. See [engine.Queue.Depth].
 //

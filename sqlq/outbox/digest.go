@@ -39,5 +39,5 @@ func (b *Box) isForeign(ctx context.Context, ex driver.Execer, m *mark, d *settl
 	var to sql.NullString
 	var body []byte
 	found, err := b.store.QueryRow(ctx, ex, text, m.args(nil), &to, &body)
-	return !found || digest != b.digestOf(m.id, to.String, body), b.explain("reading a record", err)
+	return !found || string(body) != erasedBody && digest != b.digestOf(m.id, to.String, body), b.explain("reading a record", err)
 }

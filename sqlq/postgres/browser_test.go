@@ -13,3 +13,9 @@ func TestBrowser_ListsAndChangesJobs(t *testing.T) {
 	t.Parallel()
 	sqltest.Browser(t, fresh(t, Options{MaxConns: 30}).Database(), "text", sqlq.RowLock{})
 }
+
+func TestDeleteJobs_ErasesMatchingJobs(t *testing.T) {
+	services.Extended(t)
+	t.Parallel()
+	sqltest.Erase(t, fresh(t, Options{MaxConns: 30}).Database(), sqlq.RowLock{}, sqlq.AdvisoryLock{})
+}

@@ -7,19 +7,29 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file keeps the counts of job batches correct during retention and redrives.
+// This file keeps the counts of job batches correct during retention, redrives and deletions.
+
+// batchColumn returns the column with the batch of a row t, or "". It looks for the column itself, because
+// a queue's description may omit it.
+func (q *Queue) batchColumn(rows *schema.Layout) string {
+	name := schema.FirstOf(q.table.Batch, "batch_id")
+	if _, ok := schema.ColumnsOf(rows)[name]; !ok {
+		return ""
+	}
+	return "t." + q.db.Dialect.Quote(name)
+}
 
 // inUnfinishedBatch returns the condition that a row t is a member of an unfinished batch. jobs is
 // the job table, and t may be in its dead-letter table. The condition is empty if the job table has
-// no batches. It looks for the column itself, because a queue's description may omit it.
+// no batches.
 func (q *Queue) inUnfinishedBatch(ctx context.Context, ex driver.Execer, jobs, rows *schema.Layout) (condition, column string, err error) {
-	column = schema.FirstOf(q.table.Batch, "batch_id")
-	if _, ok := schema.ColumnsOf(rows)[column]; !ok {
+	if column = q.batchColumn(rows); column == "" {
 		return "", "", nil
 	}
 	d := q.db.Dialect
@@ -30,7 +40,6 @@ func (q *Queue) inUnfinishedBatch(ctx context.Context, ex driver.Execer, jobs, r
 	} else if err != nil || len(found) == 0 {
 		return "", "", err
 	}
-	column = "t." + d.Quote(column)
 	return fmt.Sprintf("(%s IS NOT NULL AND (SELECT 1 FROM %s AS b WHERE b.id = %[1]s AND b.finished_at IS NULL) IS NOT NULL)",
 		column, schema.QuotedName(d, jobs.Place(), batches)), column, nil
 }
@@ -95,4 +104,66 @@ func (at *deadStore) anyMember(ctx context.Context, column string, todo []*deadR
 		return nil
 	})
 	return found, err
+}
+
+// keepCounts stores the outcomes of locked members that are about to be deleted. A waiting member counts as
+// cancelled.
+//
+// A release that does not read these parts sums them with the others. It then finishes a batch without its
+// erased successes. A second part offsets every other outcome, which that release then counts as unknown.
+func (e *erasure) keepCounts(ctx context.Context, tx driver.Execer, members []any) error {
+	if len(members) == 0 {
+		return nil
+	}
+	member, column, err := e.q.inUnfinishedBatch(ctx, tx, e.home, e.l)
+	if member == "" {
+		return err
+	}
+	d := e.q.db.Dialect
+	_, parts := schema.BatchTables(e.home.Name)
+	parts = schema.QuotedName(d, e.home.Place(), parts)
+	literal := func(outcome sqlq.FinalState) string {
+		if outcome == schema.MemberPending {
+			outcome = sqlq.FinalCancelled
+		}
+		return "'" + string(outcome) + "'"
+	}
+	outcome := literal(sqlq.FinalDead)
+	if !e.dead {
+		l := *e.l
+		preset := sqlq.Jobs("", "")
+		l.Batch = schema.FirstOf(l.Batch, preset.Batch)
+		l.FinalState = schema.FirstOf(l.FinalState, preset.FinalState)
+		l.ProcessedAt = schema.FirstOf(l.ProcessedAt, preset.ProcessedAt)
+		l.LockedUntil = schema.FirstOf(l.LockedUntil, preset.LockedUntil)
+		outcome = schema.MemberOutcome(&l, parts, literal)
+	}
+	type part struct{ batch, outcome string }
+	counts := make(map[part]int64)
+	text := d.Latest(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s", column, outcome, e.l.Ref(), e.l.Among("t"), unindexed(member)))
+	err = e.runOn(ctx, tx, driver.Step{ByID: true}, text, schema.Args{"among": d.List(members)}, func(rows driver.Rows) error {
+		var p part
+		err := rows.Scan(&p.batch, &p.outcome)
+		counts[p]++
+		return err
+	})
+	var steps []driver.Step
+	insert := func(p part, added int64) {
+		var step driver.Step
+		if err == nil {
+			step.SQL, step.Args, err = schema.Bind(d, "INSERT INTO "+parts+" (batch_id, queue, part_key, added) VALUES (:batch, '', :key, :added)",
+				schema.Args{"batch": p.batch, "key": schema.ErasedPart + p.outcome + " " + schema.NewID(), "added": added})
+		}
+		steps = append(steps, step)
+	}
+	for p, n := range counts {
+		insert(p, -n)
+		if p.outcome != string(sqlq.FinalSucceeded) {
+			insert(p, n)
+		}
+	}
+	if err != nil || len(steps) == 0 {
+		return err
+	}
+	return tx.Batch(ctx, steps)
 }

@@ -17,11 +17,11 @@ import (
 // This file marks the outbox record of a cancelled message. Its relay would otherwise send it again.
 
 var errResent = settle.Permanent(errors.New("its outbox would send it again, and no outbox of this database handle has its record; " +
-	"cancel it in a program that has called outbox.New with the queue's database, or mark the record with Box.MarkIn, which makes consumers skip it"))
+	"use a program that has called outbox.New with the queue's database, or mark the record with Box.MarkIn, which makes consumers skip it"))
 
-// outboxMarks returns the marks of the rows that an outbox resends. If locked is true, the transaction ex has
+// outboxRecords returns the records of the rows that an outbox resends. If locked is true, the transaction ex has
 // locked the rows, and they are read outside its snapshot.
-func (m *messages) outboxMarks(ctx context.Context, ex driver.Execer, locked bool, ids ...any) (marks []database.Mark, err error) {
+func (m *messages) outboxRecords(ctx context.Context, ex driver.Execer, locked bool, ids ...any) (records []database.OutboxRecord, err error) {
 	l := m.l
 	db := m.q.db
 	if !l.Has(schema.RoleHeaders) {
@@ -42,9 +42,7 @@ func (m *messages) outboxMarks(ctx context.Context, ex driver.Execer, locked boo
 			if err := rows.Scan(&scan.ID, &scan.Headers); err != nil {
 				return err
 			}
-			if msg := scan.Message(l); msg.ID != "" { // a relay sets it; other messages only have copied headers
-				all = append(all, msg)
-			}
+			all = append(all, scan.Message(l))
 		}
 		return rows.Err()
 	}}})
@@ -52,24 +50,35 @@ func (m *messages) outboxMarks(ctx context.Context, ex driver.Execer, locked boo
 		return nil, err
 	}
 	for _, msg := range all {
-		h := msg.Headers
-		switch mark, err := database.FindMark(ctx, db, ex, schema.PlaceOf(&m.q.table, db.Dialect), &msg); {
+		switch record, err := m.outboxRecord(ctx, ex, &m.q.table, msg); {
 		case err != nil:
 			return nil, err
-		case mark != nil:
-			marks = append(marks, mark)
-		case h.Get(database.OutboxIDHeader)+h.Get(database.LegacyOutboxIDHeader)+h.Get(database.OutboxNameHeader) != "":
-			return nil, errResent
+		case record != nil:
+			records = append(records, record)
 		}
 	}
-	return marks, nil
+	return records, nil
+}
+
+// outboxRecord returns the record of a message in a queue, or nil if no outbox resends the message.
+func (m *messages) outboxRecord(ctx context.Context, ex driver.Execer, queue *schema.Table, msg settle.Message) (database.OutboxRecord, error) {
+	if msg.ID == "" { // a relay sets it; other messages only have copied headers
+		return nil, nil
+	}
+	db := m.q.db
+	h := msg.Headers
+	record, err := database.FindRecord(ctx, db, ex, schema.PlaceOf(queue, db.Dialect), &msg)
+	if record == nil && err == nil && h.Get(database.OutboxIDHeader)+h.Get(database.LegacyOutboxIDHeader)+h.Get(database.OutboxNameHeader) != "" {
+		return nil, errResent
+	}
+	return record, err
 }
 
 // endResends marks the records of rows that tx has locked.
 func (m *messages) endResends(ctx context.Context, tx driver.Execer, ids ...any) error {
-	marks, err := m.outboxMarks(ctx, tx, true, ids...)
-	for i := 0; err == nil && i < len(marks); i++ {
-		err = marks[i](ctx, tx)
+	records, err := m.outboxRecords(ctx, tx, true, ids...)
+	for i := 0; err == nil && i < len(records); i++ {
+		err = records[i].Mark(ctx, tx)
 	}
 	return err
 }
@@ -81,11 +90,11 @@ func (q *Queue) cancelRunning(ctx context.Context, id string, busy error) error 
 	if err != nil {
 		return errors.Join(busy, err)
 	}
-	marks, err := m.outboxMarks(ctx, database.Primary(q.db), false, m.l.ParseIDs([]string{id})...)
+	records, err := m.outboxRecords(ctx, database.Primary(q.db), false, m.l.ParseIDs([]string{id})...)
 	if err != nil {
 		return m.failed("cancelling message "+id, err)
 	}
-	if len(marks) == 0 {
+	if len(records) == 0 {
 		return q.cancelByRequest(ctx, id, busy)
 	}
 	if err = q.cancelNow(ctx, id); errors.Is(err, sqlq.ErrInFlight) {
@@ -95,7 +104,7 @@ func (q *Queue) cancelRunning(ctx context.Context, id string, busy error) error 
 		return err
 	}
 	for until := time.Now().Add(cancelWait); ; {
-		err := database.CommitLimited(ctx, q.db, func(tx driver.Execer) error { return marks[0](database.StatementContext(ctx, q.db), tx) })
+		err := database.CommitLimited(ctx, q.db, func(tx driver.Execer) error { return records[0].Mark(database.StatementContext(ctx, q.db), tx) })
 		if !errors.Is(err, sqlq.ErrInFlight) || time.Now().After(until) || !ctxtime.Sleep(ctx, requestPause) {
 			return m.failed("message "+id+" was removed, but its outbox may send it again", err)
 		}

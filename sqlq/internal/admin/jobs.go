@@ -30,13 +30,13 @@ func (q *Queue) jobs(ctx context.Context, deadLetter string) (*jobs, error) {
 	if why := schema.InvalidText(deadLetter); why != "" {
 		return nil, schema.ConfigError(q.name, "DeadLetter", "it "+why, "correct the name")
 	}
-	m, err := q.messages(ctx, q.db.DB, deadLetter)
+	m, err := q.messages(ctx, q.reader(), deadLetter)
 	if err != nil {
 		return nil, err
 	}
 	l := *m.l
 	j := &jobs{messages: m, l: &l}
-	if l.Index, err = q.db.Dialect.Index(ctx, q.db.DB, &l); err != nil {
+	if l.Index, err = q.db.Dialect.Index(ctx, q.reader(), &l); err != nil {
 		return nil, m.failed("reading the table's indexes", err)
 	}
 	switch internal, err := j.internal(ctx, l.GroupValue); {
@@ -54,7 +54,11 @@ func (j *jobs) query(ctx context.Context, text string, args schema.Args, scan fu
 	return j.run(ctx, driver.Step{Walk: true}, text, args, scan)
 }
 
-func (j *jobs) run(ctx context.Context, step driver.Step, text string, args schema.Args, scan func(driver.Rows) error) (err error) {
+func (j *jobs) run(ctx context.Context, step driver.Step, text string, args schema.Args, scan func(driver.Rows) error) error {
+	return j.runOn(ctx, j.q.searcher(), step, text, args, scan)
+}
+
+func (j *jobs) runOn(ctx context.Context, ex driver.Execer, step driver.Step, text string, args schema.Args, scan func(driver.Rows) error) (err error) {
 	db := j.q.db
 	all := schema.Args{"group": j.l.GroupValue, "now": time.Now().UnixMicro()}
 	for name, value := range args {
@@ -72,12 +76,12 @@ func (j *jobs) run(ctx context.Context, step driver.Step, text string, args sche
 		return rows.Err()
 	}
 	if !db.OneWriter {
-		return db.DB.Batch(ctx, []driver.Step{step})
+		return ex.Batch(ctx, []driver.Step{step})
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	rows, err := db.DB.Query(database.StatementContext(ctx, db), step.SQL, step.Args...) // a batch would take the write lock
+	rows, err := ex.Query(database.StatementContext(ctx, db), step.SQL, step.Args...) // a batch would take the write lock
 	if err != nil {
 		return err
 	}

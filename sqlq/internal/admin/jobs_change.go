@@ -47,6 +47,9 @@ type bulkChange struct {
 // ChangeJobs applies one change to many jobs.
 func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) (sqlq.JobResult, error) {
 	ids = distinct(slices.Clone(ids))
+	if c.Action == sqlq.JobDelete {
+		return q.eraseByID(ctx, ids, c)
+	}
 	j, err := q.jobs(ctx, "")
 	b := &bulkChange{jobs: j, JobChange: c, result: sqlq.JobResult{Total: len(ids)}}
 	if err == nil {
@@ -85,7 +88,7 @@ func (b *bulkChange) validate() error {
 	}
 	switch {
 	case b.alteration("") == nil:
-		return schema.ConfigError(name, "Action", fmt.Sprintf("%q is not an action", b.Action), "use JobRunNow, JobRunAgain, JobCancel or JobSetPriority")
+		return schema.ConfigError(name, "Action", fmt.Sprintf("%q is not an action", b.Action), "use JobRunNow, JobRunAgain, JobCancel, JobSetPriority or JobDelete")
 	case b.IfState == sqlq.JobCompleted || b.IfState == sqlq.JobDead:
 		return fmt.Errorf("%s: %s jobs have finished and cannot be changed; JobRunAgain repeats completed jobs, and package deadletter redrives dead jobs: %w", name, b.IfState, errors.ErrUnsupported)
 	case b.Action == sqlq.JobRunNow && b.later == nil:

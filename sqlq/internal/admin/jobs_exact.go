@@ -122,7 +122,7 @@ func (s *jobSearch) mayHaveArgument(d schema.Searcher) string {
 func (s *jobSearch) lookUpKey(ctx context.Context, d schema.Searcher, byKey, byUnique string) error {
 	grouped := *s.l
 	grouped.Group = s.q.table.Group // a search of all queues omits it
-	found, err := d.KeyLookups(ctx, s.q.db.DB, &grouped)
+	found, err := d.KeyLookups(ctx, s.q.reader(), &grouped)
 	switch {
 	case err != nil:
 		return fmt.Errorf("reading the table's indexes: %w", err)
@@ -157,7 +157,7 @@ func (s *jobSearch) listRows(ctx context.Context, table, condition string) (all 
 	err = s.query(ctx, s.q.db.Dialect.First(text, maxKeyRows+1), s.exact.args, func(rows driver.Rows) error {
 		var c candidate
 		err := rows.Scan(&c.ID, &c.state, &c.Attempt)
-		if c.ID != nil && s.filter.State.Includes(s.status(sqlq.State(c.state), c.Attempt)) {
+		if c.ID != nil && s.hasState(s.status(sqlq.State(c.state), c.Attempt)) {
 			s.exact.ids = append(s.exact.ids, c.ID)
 		}
 		n++

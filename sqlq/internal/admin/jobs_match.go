@@ -72,7 +72,7 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 func (s *jobSearch) match(c *candidate) bool {
 	f := &s.filter
 	cause := schema.Unmarked(c.cause.String)
-	if !f.State.Includes(s.status(sqlq.State(c.state), c.Attempt)) || !s.existed(c.ID, c.Created) ||
+	if !s.hasState(s.status(sqlq.State(c.state), c.Attempt)) || !s.existed(c.ID, c.Created) ||
 		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
 		!s.selectsFailure(cause, int(c.Attempt-1)) {
 		c.size = 0 // its body does not matter
@@ -89,6 +89,11 @@ func (s *jobSearch) match(c *candidate) bool {
 		return false
 	}
 	return s.selects(&job)
+}
+
+// hasState applies the filter's State. Only a deletion has none, and covers every state.
+func (s *jobSearch) hasState(status sqlq.JobState) bool {
+	return s.filter.State == "" || s.filter.State.Includes(status)
 }
 
 // lacks reports whether encoded headers certainly do not contain a value. That saves decoding them.

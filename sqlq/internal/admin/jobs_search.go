@@ -273,7 +273,7 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 	}
 	job := &found[0]
 	f := &s.filter
-	if !f.State.Includes(job.Status) || job.ID != f.ID && !strings.EqualFold(job.ID, f.ID) || !s.existed(ids[0], job.Published.UnixMicro()) || !s.selects(job) {
+	if !s.hasState(job.Status) || job.ID != f.ID && !strings.EqualFold(job.ID, f.ID) || !s.existed(ids[0], job.Published.UnixMicro()) || !s.selects(job) {
 		return nil, nil
 	}
 	return ids, nil

@@ -65,7 +65,7 @@ func (t TableJobs) Survey(ctx context.Context, f tablejobs.Filter) (groups []tab
 
 func (t TableJobs) newSurvey(ctx context.Context, f tablejobs.Filter) (*survey, error) {
 	q := t.Queue
-	m, err := q.messages(ctx, q.db.DB, "")
+	m, err := q.messages(ctx, q.reader(), "")
 	switch {
 	case err != nil:
 		return nil, err
@@ -75,7 +75,7 @@ func (t TableJobs) newSurvey(ctx context.Context, f tablejobs.Filter) (*survey, 
 		return nil, fmt.Errorf("%s: cannot filter by time, because the table has no RetryAfter column: %w", q.name, errors.ErrUnsupported)
 	}
 	l := *m.l
-	if l.Index, err = q.db.Dialect.Index(ctx, q.db.DB, &l); err != nil {
+	if l.Index, err = q.db.Dialect.Index(ctx, q.reader(), &l); err != nil {
 		return nil, m.failed("reading the table's indexes", err)
 	}
 	f.HasRecord = l.Has(schema.RoleFinalState) // the table may predate its description

@@ -1,11 +1,13 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -19,6 +21,8 @@ type Queue struct {
 	invalid error           // the table's validation error, returned by every call
 	onStale func()
 
+	tx, searches driver.Execer // see [Queue.forChange]; otherwise nil
+
 	cached      atomic.Pointer[messages]    // nil until first use
 	depthLayout atomic.Pointer[depthLayout] // nil until the first call of Depth
 }
@@ -28,6 +32,29 @@ type Queue struct {
 func NewQueue(db *database.Database, table schema.Table, name string, key schema.QueueKey, invalid error, onStale func()) *Queue {
 	return &Queue{db: db, table: table, name: name, key: key, invalid: invalid, onStale: onStale}
 }
+
+// forChange returns a queue for one call, whose searches must not miss a row. They run in tx, or else on the
+// primary.
+func (q *Queue) forChange(ctx context.Context, tx driver.Execer) (*Queue, error) {
+	own := &Queue{db: q.db, table: q.table, name: q.name, key: q.key, onStale: q.stale, tx: tx, searches: tx}
+	if tx == nil {
+		own.searches = database.Primary(q.db)
+	}
+	known, err := q.messages(ctx, own.reader(), "")
+	if err != nil {
+		return nil, err
+	}
+	m := *known
+	m.q = own
+	own.cached.Store(&m)
+	return own, nil
+}
+
+// reader returns where a search reads the table's columns and indexes.
+func (q *Queue) reader() driver.Execer { return cmp.Or(q.tx, driver.Execer(q.db.DB)) }
+
+// searcher returns where a search reads rows.
+func (q *Queue) searcher() driver.Execer { return cmp.Or(q.searches, driver.Execer(q.db.DB)) }
 
 // Forget drops the cached statements, so that the next call reads the table's columns again.
 func (q *Queue) Forget() {

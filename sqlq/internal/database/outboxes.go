@@ -16,24 +16,29 @@ const (
 	OutboxNameHeader = "x-settle-outbox-header"
 )
 
-// A Mark ends the resends of a message in a transaction. It returns sqlq.ErrInFlight, and leaves tx usable,
-// if another transaction has locked the record.
-type Mark func(ctx context.Context, tx driver.Execer) error
+// An OutboxRecord is the record of a message that its outbox resends. Its methods return sqlq.ErrInFlight, and
+// leave tx usable, if another transaction has locked the record.
+type OutboxRecord interface {
+	// Mark ends the resends.
+	Mark(ctx context.Context, tx driver.Execer) error
+	// Erase is like Mark, and also removes the message's body, headers and key from the outbox.
+	Erase(ctx context.Context, tx driver.Execer) error
+}
 
-// An Outbox returns the mark for a message in a queue, or nil if it has no record of the message.
-type Outbox func(ctx context.Context, ex driver.Execer, queue settle.Place, m *settle.Message) (Mark, error)
+// An Outbox returns its record of a message in a queue, or nil.
+type Outbox func(ctx context.Context, ex driver.Execer, queue settle.Place, m *settle.Message) (OutboxRecord, error)
 
 type outboxes struct{ sync.Map }
 
-// AddOutbox makes an outbox known to [FindMark]. It replaces the one with the same comparable key.
+// AddOutbox makes an outbox known to [FindRecord]. It replaces the one with the same comparable key.
 func AddOutbox(db *Database, key any, o Outbox) { StateOf[outboxes](db).Store(key, o) }
 
-// FindMark asks the outboxes of db for the mark of a message. It returns nil if none has one.
-func FindMark(ctx context.Context, db *Database, ex driver.Execer, queue settle.Place, m *settle.Message) (mark Mark, err error) {
+// FindRecord asks the outboxes of db for the record of a message. It returns nil if none has one.
+func FindRecord(ctx context.Context, db *Database, ex driver.Execer, queue settle.Place, m *settle.Message) (record OutboxRecord, err error) {
 	for _, o := range StateOf[outboxes](db).Range {
-		if mark, err = o.(Outbox)(ctx, ex, queue, m); mark != nil || err != nil {
+		if record, err = o.(Outbox)(ctx, ex, queue, m); record != nil || err != nil {
 			break
 		}
 	}
-	return mark, err
+	return record, err
 }

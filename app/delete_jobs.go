@@ -1,0 +1,55 @@
+package app
+
+import (
+	"context"
+	"errors"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// DeleteJobs deletes the jobs that match a filter from every queue of the app's table, including the queues
+// that only other processes use. An empty f.State stands for every state, and an empty filter is an error. If
+// a matching job is running, DeleteJobs deletes the others, and returns an error that matches
+// [sqlq.ErrInFlight]. See [engine.Queue.DeleteJobs] for the details.
+//
+// DeleteJobs also covers the separate dead-letter tables of this app's queues. Name that of another process
+// in f.DeadLetter. It works without Run.
+func (a *App[Q]) DeleteJobs(ctx context.Context, f sqlq.JobFilter) (sqlq.JobResult, error) {
+	return a.deleteJobs(ctx, nil, f)
+}
+
+// DeleteJobsIn is like [App.DeleteJobs], but runs in the caller's transaction, such as postgres.Tx(tx). After
+// [sqlq.ErrInFlight], the transaction remains usable. After any other error, roll back.
+func (a *App[Q]) DeleteJobsIn(ctx context.Context, tx engine.Execer, f sqlq.JobFilter) (sqlq.JobResult, error) {
+	if tx == nil {
+		return sqlq.JobResult{}, errors.New("app: DeleteJobsIn: the transaction is nil; pass one, or use DeleteJobs")
+	}
+	return a.deleteJobs(ctx, tx, f)
+}
+
+func (a *App[Q]) deleteJobs(ctx context.Context, tx engine.Execer, f sqlq.JobFilter) (sqlq.JobResult, error) {
+	if a.invalidPrefix != nil {
+		return sqlq.JobResult{}, a.invalidPrefix
+	}
+	return engine.NewQueue(a.db.Database(), a.table).DeleteTableJobs(ctx, tx, f, a.ownGroups())
+}
+
+// ownGroups returns the queues that this app consumes, and where they dead-letter.
+func (a *App[Q]) ownGroups() tablejobs.Groups {
+	groups := tablejobs.Groups{Consumed: make(map[string]bool), Owners: make(map[string][]string)}
+	if name := a.batches.options.DeadTable; name != "" {
+		groups.Owners["table:"+name] = nil
+	}
+	a.queuesMu.Lock()
+	defer a.queuesMu.Unlock()
+	for name, c := range a.queues {
+		groups.Consumed[name] = true
+		if c.deadLetter != settle.NoDeadLetter {
+			groups.Owners[c.deadLetter] = append(groups.Owners[c.deadLetter], name)
+		}
+	}
+	return groups
+}
