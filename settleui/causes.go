@@ -53,7 +53,7 @@ func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at
 func (v *causesPage) listOf(q queue, c *action.Cause) string {
 	to := v.At
 	to.Cause = c.ID
-	if q.findsWaiting() {
+	if q.isBuiltIn() {
 		return to.String()
 	}
 	to.Text = cmp.Or(to.Text, reason.Part(reason.Abridge(c.Text, excerptSize, 0)))

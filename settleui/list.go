@@ -100,7 +100,7 @@ func (l *list) linkPages(next string) {
 // checkState returns an error if q cannot list the given state.
 func (q queue) checkState(state string) error {
 	switch {
-	case state == string(sqlq.JobWaiting) && q.findsWaiting():
+	case state == string(sqlq.JobWaiting) && q.isBuiltIn():
 	case !slices.Contains(sqlq.JobStates(), sqlq.JobState(state)):
 		return unknownState(state)
 	case q.jobs == nil && state != string(sqlq.JobDead):
@@ -109,10 +109,11 @@ func (q queue) checkState(state string) error {
 	return nil
 }
 
-// findsWaiting reports whether q takes sqlq.JobWaiting and JobFilter.Failed. A custom [sqlq.Browser] may not.
-func (q queue) findsWaiting() bool {
-	_, isBuiltIn := q.jobs.(tablejobs.Source)
-	return isBuiltIn
+// isBuiltIn reports whether q is a table of package sqlq. A custom [sqlq.Browser] may ignore JobWaiting,
+// JobFilter.Failed and JobChange.Once.
+func (q queue) isBuiltIn() bool {
+	_, ok := q.jobs.(tablejobs.Source)
+	return ok
 }
 
 func unknownState(state string) error {

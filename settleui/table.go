@@ -47,7 +47,7 @@ func (q queue) checkScope(at address) error {
 	switch {
 	case q.whole == nil && at.Since+at.Until+at.Queues != "":
 		return inputError{errors.New("only the list of all queues has filters by time and by queue; open All jobs")}
-	case at.Due && !q.findsWaiting():
+	case at.Due && !q.isBuiltIn():
 		return inputError{errors.New("this queue cannot list the failed jobs that are due; open its Retrying tab")}
 	case q.whole == nil:
 		return nil
