@@ -24,6 +24,7 @@ func Erase(t *testing.T, db *engine.Database, locks ...sqlq.Form) {
 		"empty":      eraseRejectsEmptyFilter,
 		"keys":       eraseFreesKeys,
 		"dead_table": eraseDeadTable,
+		"shared":     eraseFromSharedGroup,
 		"by_id":      eraseByID,
 		"rejected":   eraseRejectedRow,
 		"many":       eraseMany,
@@ -130,6 +131,19 @@ func eraseDeadTable(t *testing.T, db *engine.Database, table sqlq.Table) {
 	require.NoError(t, err)
 	assert.Equal(t, 1, r.Done)
 	assert.Equal(t, [2]int{1, 0}, [2]int{rowsIn(t, db, table.Name), rowsIn(t, db, apart.Name)})
+}
+
+func eraseFromSharedGroup(t *testing.T, db *engine.Database, table sqlq.Table) {
+	q := Create(t, db, table)
+	other := table
+	other.GroupValue = "other"
+	for _, from := range []*engine.Queue{q, engine.NewQueue(db, other)} {
+		enqueue(t, from, settle.Message{Key: "ann"})
+		c := Open(t, from, settle.Registration{MaxAttempts: 5, DeadLetter: "rejected"})
+		require.NoError(t, Settle(c, Receive(t, c, 1)[0], settle.Verdict{Action: settle.ActionDeadLetter, Cause: errors.New("no")}))
+	}
+	assert.Equal(t, 1, deleteJobs(t, q, sqlq.JobFilter{Key: "ann"}), "the dead letter records its queue")
+	assert.Equal(t, 1, rowsIn(t, db, table.Name))
 }
 
 func eraseByID(t *testing.T, db *engine.Database, table sqlq.Table) {

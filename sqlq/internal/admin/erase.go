@@ -36,6 +36,8 @@ type erasure struct {
 	groups []string
 	// deadGroups has groups whose unfinished rows are dead letters.
 	deadGroups []string
+	// byOrigin reports that the dead letters of other groups may be deleted too, if they came from the queue.
+	byOrigin bool
 	// byFilter reports that a job which is gone, or has left IfState, is not counted.
 	byFilter bool
 }
@@ -241,7 +243,17 @@ func (e *erasure) inGroups() (string, schema.Args) {
 	if len(e.groups) == 0 || !e.l.Has(schema.RoleGroup) {
 		return "", s.args
 	}
-	return s.inGroups(e.groups...), s.args
+	condition := s.inGroups(e.groups...)
+	if d, ok := s.d.(schema.HeaderReader); ok && e.byOrigin && e.l.Has(schema.RoleHeaders) {
+		isDead := s.flat.Mine("t")
+		if e.l.Has(schema.RoleFinalState) {
+			isDead = fmt.Sprintf("%s = '%s'", s.column(schema.RoleFinalState), sqlq.FinalDead)
+		}
+		s.args["origin"] = e.q.table.GroupValue
+		origin := d.Header(e.l.Column(schema.RoleHeaders), s.column(schema.RoleHeaders), schema.OriginHeader)
+		condition = fmt.Sprintf("(%s OR %s AND %s = :origin)", condition, isDead, origin)
+	}
+	return condition, s.args
 }
 
 // read returns the rows among the ids. If lock is true, it locks them, and omits those that are locked.
@@ -287,7 +299,7 @@ func (e *erasure) stateOf(row *erasedRow) sqlq.JobState {
 	_, isAdvisory := e.q.table.Form.(sqlq.AdvisoryLock)
 	switch {
 	case !sqlq.JobWaiting.Includes(state):
-	case e.dead || slices.Contains(e.deadGroups, row.group.String):
+	case e.dead || slices.Contains(e.deadGroups, row.group.String) || e.byOrigin && !slices.Contains(e.groups, row.group.String):
 		return sqlq.JobDead
 	case isAdvisory && state == sqlq.JobReady && row.Attempt > 1: // its row does not tell it from a retry that is due
 		return sqlq.JobRunning

@@ -63,6 +63,7 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult,
 		if d.Table != nil {
 			e.groups = nil
 		}
+		e.byOrigin = d.Table == nil && e.l.Has(schema.RoleGroup)
 		return e.walk(ctx, f, deadGroups)
 	}
 	var skipped error
