@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/urfave/cli/v3"
-
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
@@ -26,7 +26,7 @@ func (h *argumentHint) add(page sqlq.JobPage) {
 }
 
 // suggestForJobs follows listJobs.
-func (s *shell) suggestForJobs(cmd *cli.Command, queues []*jobQueue) {
+func (s *shell) suggestForJobs(argument string, queues []*jobQueue) {
 	var paths []string
 	for _, q := range queues {
 		if q.hint.hasMatch {
@@ -34,15 +34,15 @@ func (s *shell) suggestForJobs(cmd *cli.Command, queues []*jobQueue) {
 		}
 		paths = search.MergePaths(paths, q.hint.paths)
 	}
-	s.suggestArguments(cmd, paths)
+	s.suggestArguments(argument, paths)
 }
 
 // suggestForDead follows a list without dead letters.
-func (s *shell) suggestForDead(ctx context.Context, cmd *cli.Command, parts []*deadSelection) error {
+func (s *shell) suggestForDead(ctx context.Context, f deadletter.Filter, queues []action.DeadQueue) error {
 	var paths []string
 	deadline := time.Now().Add(triage.HintTime)
-	for _, c := range parts {
-		more, err := triage.SimilarPaths(ctx, c.queue, c.filter, max(time.Until(deadline), 1))
+	for _, q := range queues {
+		more, err := triage.SimilarPaths(ctx, q, f, max(time.Until(deadline), 1))
 		if err != nil {
 			return err
 		}
@@ -51,13 +51,13 @@ func (s *shell) suggestForDead(ctx context.Context, cmd *cli.Command, parts []*d
 			break
 		}
 	}
-	s.suggestArguments(cmd, paths)
+	s.suggestArguments(f.Argument, paths)
 	return nil
 }
 
-func (s *shell) suggestArguments(cmd *cli.Command, paths []string) {
+func (s *shell) suggestArguments(given string, paths []string) {
 	var flags []string
-	for _, argument := range search.Suggest(cmd.String("argument"), paths) {
+	for _, argument := range search.Suggest(given, paths) {
 		flags = append(flags, "-argument "+shellQuote(argument))
 	}
 	if len(flags) > 0 {

@@ -20,26 +20,30 @@ import (
 
 // deadList is `settle dead list`.
 func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
-	each := cmd.Bool("each") || cmd.String("text") != ""
-	switch {
-	case !each && (cmd.Bool("newest") || cmd.IsSet("limit") || cmd.IsSet("after")):
+	sel, err := selectionOf(cmd)
+	pages, invalid := pagingOf(cmd)
+	each := cmd.Bool("each") || sel.Text != ""
+	if !each && (pages.newest || cmd.IsSet("limit") || cmd.IsSet("after")) {
 		return usageErrorf("-newest, -limit and -after need -each")
-	case cmd.Int("limit") < 0:
-		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
-	d, err := s.openDead(ctx, cmd, false, "DLQ")
+	if err = cmp.Or(invalid, err); err != nil {
+		return err
+	}
+	d, err := s.openDead(ctx, sel, deadNamesOf(cmd), "DLQ")
 	if err != nil {
 		return err
 	}
 	defer d.close()
+	queues, err := s.deadQueues(ctx, d)
 	var listed int
 	switch {
+	case err != nil:
 	case !each:
-		listed, err = s.listCauses(ctx, cmd, d)
+		listed, err = s.listCauses(ctx, d, queues)
 	case s.coversSeveral():
-		listed, err = s.listEachOfSeveral(ctx, cmd, d.parts())
+		listed, err = s.listEachOfSeveral(ctx, d.selection, pages, queues)
 	default:
-		listed, err = s.listEach(ctx, cmd, &d.deadSelection)
+		listed, err = s.listEach(ctx, d.selection, pages)
 	}
 	if err != nil || listed > 0 {
 		return err
@@ -49,12 +53,12 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	}
 	switch {
 	case s.json:
-	case d.all && !s.coversSeveral():
+	case d.isWhole() && !s.coversSeveral():
 		s.note("%s: no dead letters", d.name)
 	default:
 		s.note("%s: no dead letters match", d.name)
 	}
-	return s.suggestForDead(ctx, cmd, d.parts())
+	return s.suggestForDead(ctx, d.LetterFilter(), queues)
 }
 
 // checkDeadName reports a misspelled dead-letter queue in the argument, after nothing was found in it.
@@ -65,64 +69,10 @@ func (s *shell) checkDeadName(ctx context.Context, srv server, dlq string) error
 	return s.checkName(ctx, srv, dlq, acceptUnknown)
 }
 
-// listCauses prints a row for each cause of each part, and commands that act on the first row.
-func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, d *deadScope) (rows int, err error) {
-	var all []*causeGroup
-	partOf := make(map[*causeGroup]*deadSelection)
-	step, end := s.progress("reading", s.progressTotal(ctx, d))
-	for _, c := range d.parts() {
-		groups, err := groupByCause(ctx, c, step)
-		if err != nil {
-			end()
-			return 0, err
-		}
-		for _, g := range groups {
-			partOf[g] = c
-		}
-		all = append(all, groups...)
-	}
-	end()
-	if len(all) == 0 {
-		return 0, nil
-	}
-	slices.SortStableFunc(all, func(a, b *causeGroup) int { return cmp.Compare(b.Letters, a.Letters) })
-	if s.json {
-		for _, g := range all {
-			err = errors.Join(err, s.printJSON(g))
-		}
-		return len(all), err
-	}
-	s.printCauses(all)
-	s.suggestRedrive(cmd, partOf[all[0]], all[0])
-	return len(all), nil
-}
-
-// suggestRedrive prints commands that act on the first row, whose dead letters are in c.
-func (s *shell) suggestRedrive(cmd *cli.Command, c *deadSelection, first *causeGroup) {
-	again := "settle" + s.repeatedFlags() + " dead"
-	target := flagIfSet("from", c.filter.From)
-	if cmd.Bool("allow-live") {
-		target += " -allow-live"
-	}
-	if strings.HasPrefix(c.dlq, "-") || strings.HasPrefix(first.Example, "-") {
-		target += " --"
-	}
-	target += " " + shellQuote(c.dlq)
-	s.note("\nshow the example:      %s show%s %s", again, target, shellQuote(first.Example))
-	s.note("redrive the first row: %s redrive -cause-id %s%s%s", again, first.ID, c.flags(cmd), target)
-	if s.coversSeveral() {
-		queues := ""
-		for _, pattern := range s.args.patterns {
-			queues += flagIfSet("queue", pattern)
-		}
-		s.note("in all these queues:   %s redrive -cause-id %s%s%s", again, first.ID, c.flags(cmd), queues)
-	}
-}
-
 // progressTotal returns the number of dead letters to read, for the progress bar. It returns 0 if the
 // number is unknown or no bar is shown.
 func (s *shell) progressTotal(ctx context.Context, d *deadScope) int {
-	if !s.showProgress || !d.all || d.dlq == "" {
+	if !s.showProgress || !d.isWhole() || d.dlq == "" {
 		return 0
 	}
 	depth, err := d.depth(ctx, d.dlq, "")
@@ -133,21 +83,21 @@ func (s *shell) progressTotal(ctx context.Context, d *deadScope) int {
 }
 
 // listEach prints a row for each dead letter: a page, or all.
-func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection) (listed int, err error) {
-	query := deadletter.Query{Filter: c.filter, After: cmd.String("after"), Newest: cmd.Bool("newest"), Limit: cmd.Int("limit")}
+func (s *shell) listEach(ctx context.Context, sel selection, pages paging) (listed int, err error) {
+	query := deadletter.Query{Filter: sel.LetterFilter(), After: pages.after, Newest: pages.newest, Limit: pages.limit}
 	switch {
-	case searches(cmd) && query.Limit > 0:
-		return s.search(ctx, cmd, c.queue, query)
+	case sel.searches() && query.Limit > 0:
+		return s.search(ctx, sel.DeadLetters, query, pages)
 	case s.json:
-		return s.export(ctx, c.queue, query, letterOf)
+		return s.export(ctx, sel.DeadLetters, query, letterOf)
 	}
 	query.Preview = previewBytes
 	var letters []*deadletter.Letter
 	next := ""
 	if query.Limit > 0 {
-		letters, next, err = deadletter.List(ctx, c.queue, query)
+		letters, next, err = deadletter.List(ctx, sel.DeadLetters, query)
 	} else {
-		letters, err = collect(ctx, c.queue, query)
+		letters, err = collect(ctx, sel.DeadLetters, query)
 	}
 	if err != nil || len(letters) == 0 {
 		return 0, err
@@ -160,12 +110,12 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection
 }
 
 // search prints a page of the dead letters that it finds within -timeout.
-func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue, query deadletter.Query) (listed int, err error) {
+func (s *shell) search(ctx context.Context, q deadletter.Queue, query deadletter.Query, pages paging) (listed int, err error) {
 	query.Preview = previewBytes
 	if s.json {
 		query.Preview = display.Limit
 	}
-	page, err := deadletter.Search(ctx, q, query, cmd.Duration("timeout"))
+	page, err := deadletter.Search(ctx, q, query, pages.timeout)
 	if s.json {
 		err = errors.Join(err, s.exportListed(ctx, q, page.Letters, letterOf))
 	} else if len(page.Letters) > 0 {
@@ -177,7 +127,7 @@ func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue
 	switch {
 	case err != nil:
 	case page.Stopped:
-		err = stoppedEarly(cmd, page.Scanned, page.Next)
+		err = pages.stopped(page.Scanned, page.Next, "")
 	case page.Next != "":
 		s.note("\nfor the next page, add -after %s", shellQuote(page.Next))
 	}
@@ -239,7 +189,8 @@ func (s *shell) exportListed(ctx context.Context, q deadletter.Queue, listed []*
 
 // deadShow is `settle dead show`.
 func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.deadArgumentsOf(ctx, cmd, "DLQ", "ID")
+	names := deadNamesOf(cmd)
+	args, err := s.deadArguments(ctx, &names, "DLQ", "ID")
 	switch {
 	case err != nil:
 		return err
@@ -253,7 +204,7 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer srv.close()
-	queue, err := s.deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
+	queue, err := s.deadQueue(ctx, srv, args[0], names)
 	if err != nil {
 		return err
 	}

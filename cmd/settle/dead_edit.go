@@ -14,11 +14,13 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 )
 
 // deadEdit is `settle dead edit`.
 func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.deadArgumentsOf(ctx, cmd, "DLQ", "ID", "FILE")
+	names := deadNamesOf(cmd)
+	args, err := s.deadArguments(ctx, &names, "DLQ", "ID", "FILE")
 	switch {
 	case err != nil:
 		return err
@@ -32,24 +34,27 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer srv.close()
-	queue, err := s.deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
+	queue, err := s.deadQueue(ctx, srv, args[0], names)
 	if err != nil {
 		return err
 	}
 	if !deadletter.CanEdit(queue) {
 		return usageErrorf("%s: editing is not supported here; publish a corrected message and delete the dead letter", queue.Name())
 	}
-	l, err := letterToEdit(ctx, queue, args[1], cmd.String("to"))
+	l, err := letterToEdit(ctx, queue, args[1], names.to)
 	if err != nil {
 		return err
 	}
 	if l.To == "" {
 		return usageErrorf("the original queue of dead letter %q is unknown; add -to QUEUE", l.ID)
 	}
-	if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
+	if err := cmp.Or(checkTo(cmd.IsSet("to"), names.to), s.checkDestination(ctx, srv, args[0], names)); err != nil {
 		return err
 	}
-	body, err := s.newBody(cmd, args[2:], l.Message.Body)
+	body := []byte(cmd.String("body"))
+	if !cmd.IsSet("body") {
+		body, err = s.newBody(args[2:], l.Message.Body)
+	}
 	switch {
 	case err != nil:
 		return err
@@ -63,11 +68,11 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 		if err := s.confirm(fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", formatBody(body), line(l.ID, wide), l.To)); err != nil {
 			return err
 		}
-		if err := deadletter.RedriveEdited(ctx, queue, l.ID, deadletter.Edit{Body: body, To: cmd.String("to")}); err != nil {
+		if err := deadletter.RedriveEdited(ctx, queue, l.ID, deadletter.Edit{Body: body, To: names.to}); err != nil {
 			return err
 		}
 	}
-	return s.report(queue.Name(), "edited and redriven", deadletter.Result{Done: 1}, 1)
+	return s.reportDead(queue.Name(), change{done: "edited and redriven", objects: deadLetters}, action.Result{Done: 1}, true)
 }
 
 // letterToEdit returns a dead letter, with the destination to unless that is empty. It fails if the
@@ -88,11 +93,9 @@ func letterToEdit(ctx context.Context, q deadletter.Queue, id, to string) (*dead
 	return found, cmp.Or(err, risk)
 }
 
-// newBody reads the new body from -body, a file, standard input or the user's editor.
-func (s *shell) newBody(cmd *cli.Command, file []string, old []byte) (body []byte, err error) {
+// newBody reads the new body from a file, standard input or the user's editor.
+func (s *shell) newBody(file []string, old []byte) (body []byte, err error) {
 	switch {
-	case cmd.IsSet("body"):
-		return []byte(cmd.String("body")), nil
 	case len(file) == 0 && s.interactive:
 		return s.inEditor(old)
 	case len(file) == 0:

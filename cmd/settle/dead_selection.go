@@ -4,165 +4,149 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
 )
-
-// deadSelection is a dead-letter queue and the filter that one command's flags and arguments set.
-type deadSelection struct {
-	dlq    string // its name in a command line
-	origin string // the queue that -queue has selected; empty without that flag
-	queue  deadletter.Queue
-	filter deadletter.Filter
-	given  givenFilters // for a confirmation
-	all    bool         // the flags and arguments exclude nothing
-
-	// byQueue has a selection for each queue of -queue. With that flag, this one has no dlq and no queue.
-	byQueue []*deadSelection
-}
-
-// parts returns the selections that have a dead-letter queue.
-func (c *deadSelection) parts() []*deadSelection {
-	if c.queue == nil {
-		return c.byQueue
-	}
-	return []*deadSelection{c}
-}
 
 // deadScope is what a command covers: the dead-letter queue in its argument, or those of -queue.
 type deadScope struct {
 	server
-	deadSelection
-	name string // for messages
+	selection
+	names deadNames
+	dlq   string // the argument; empty with -queue
+	name  string // for messages
 }
 
-// openDead returns the dead letters that a command selects. names are those of its arguments. The caller
-// closes the result.
-func (s *shell) openDead(ctx context.Context, cmd *cli.Command, changes bool, names ...string) (_ *deadScope, err error) {
-	var args []string
+// openDead adds the queues and IDs of a command to its selection. argumentNames are those of its arguments.
+// The caller closes the result.
+func (s *shell) openDead(ctx context.Context, sel selection, names deadNames, argumentNames ...string) (_ *deadScope, err error) {
+	d := &deadScope{selection: sel, names: names}
 	if !s.coversSeveral() {
-		args, err = s.deadArgumentsOf(ctx, cmd, names...)
+		args, err := s.deadArguments(ctx, &d.names, argumentNames...)
+		if err != nil {
+			return nil, err
+		}
+		d.dlq = args[0]
+		d.IDs = args[1:]
+		d.From = d.names.from
 	}
-	if err != nil {
-		return nil, err
-	}
-	var ids []string
-	if len(args) > 1 {
-		ids = slices.Compact(slices.Sorted(slices.Values(args[1:])))
-	}
-	c, err := selectDead(cmd, ids)
-	if err != nil {
-		return nil, err
-	}
-	scope := &deadScope{deadSelection: *c}
-	if scope.server, err = s.open(); err != nil {
+	if d.server, err = s.open(); err != nil {
 		return nil, err
 	}
 	if s.coversSeveral() {
-		err = s.addDeadOfQueues(ctx, cmd, scope, changes)
-	} else {
-		err = s.addArgument(ctx, cmd, scope, args[0])
+		err = s.addTable(ctx, d)
+	} else if d.DeadLetters, err = s.deadQueue(ctx, d.server, d.dlq, d.names); err == nil {
+		d.name = d.DeadLetters.Name()
 	}
 	if err != nil {
-		scope.close()
+		d.close()
 		return nil, err
 	}
-	return scope, nil
+	return d, nil
 }
 
-// addArgument makes dlq the only part of the scope.
-func (s *shell) addArgument(ctx context.Context, cmd *cli.Command, d *deadScope, dlq string) (err error) {
-	if d.queue, err = s.deadQueue(ctx, d.server, cmd, dlq, d.filter.From); err != nil {
+// addTable selects the dead letters of the queues of -queue.
+func (s *shell) addTable(ctx context.Context, d *deadScope) error {
+	t, isDatabase := d.server.(*sqlBackend)
+	if !isDatabase {
+		return usageErrorf("-queue needs a queue table; on a broker, run the command once for each dead-letter queue")
+	}
+	b, err := t.browser(ctx)
+	if err != nil {
 		return err
 	}
-	d.dlq = dlq
-	d.name = d.queue.Name()
-	d.all = d.all && (d.filter.From == "" || !d.recordsOrigin(dlq))
+	in, err := s.selectInTable(ctx, t, b, true)
+	if err != nil {
+		return err
+	}
+	d.Table = in.tableOf(b)
+	d.States = []sqlq.JobState{sqlq.JobDead}
+	d.name = fmt.Sprintf("table %q", s.queueTable())
 	return nil
 }
 
-// selectDead returns the filter from ids and the command's flags, without a queue.
-func selectDead(cmd *cli.Command, ids []string) (*deadSelection, error) {
-	c := &deadSelection{given: filtersOf(cmd), filter: deadletter.Filter{
-		IDs: ids, From: cmd.String("from"), Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
-		Argument: cmd.String("argument"),
-	}}
-	var err error
-	if c.filter.Since, err = parseTimeFlag("since", cmd.String("since")); err != nil {
-		return nil, err
-	}
-	if c.filter.Until, err = parseTimeFlag("until", cmd.String("until")); err != nil {
-		return nil, err
-	}
-	cause := cmd.String("cause")
-	id, err := parseCauseID(cmd, "settle dead list")
-	if err != nil {
-		return nil, err
-	}
-	c.filter.Cause = reason.Part(cause)
-	c.filter.AllowExpired = id != ""
-	if id != "" || strings.Contains(cause, reason.Gap) {
-		c.filter.Only = func(l *deadletter.Letter) bool {
-			return matchesPattern(l.Cause, cause) && (id == "" || reason.Has(l.Cause, id))
-		}
-	}
-	c.all = ids == nil && !searches(cmd) && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
-	return c, nil
+// isWhole reports whether the flags and arguments exclude no dead letter.
+func (d *deadScope) isWhole() bool {
+	return len(d.IDs) == 0 && !d.searches() && d.CauseID == "" && reason.Part(d.Cause) == "" && d.Since.IsZero() && d.Until.IsZero() &&
+		(d.From == "" || !d.recordsOrigin(d.dlq))
 }
 
-// flags repeats the selection for another command. Relative times become absolute, so that it selects
+// deadQueues returns the dead-letter queues to list.
+func (s *shell) deadQueues(ctx context.Context, d *deadScope) ([]action.DeadQueue, error) {
+	if d.Table == nil {
+		return []action.DeadQueue{{Queue: d.DeadLetters, Group: d.dlq}}, nil
+	}
+	queues, skipped, err := d.Table.DeadQueues(ctx)
+	for _, skip := range skipped {
+		s.note("group %q is not listed: %s; pass the group as the argument to list it", skip.Group, skip.Reason)
+	}
+	return queues, err
+}
+
+// repeated repeats the filters for another command. Relative times become absolute, so that it selects
 // the same messages later.
-func (c *deadSelection) flags(cmd *cli.Command) (flags string) {
-	for _, flag := range append([]string{"cause"}, searchNames...) {
-		if value := cmd.String(flag); value != "" {
-			flags += " -" + flag + " " + shellQuote(value)
-		}
+func (d *deadScope) repeated() string {
+	flags := d.flags("cause") + d.flags(searchNames...)
+	if !d.Since.IsZero() {
+		flags += " -since " + d.Since.UTC().Format(time.RFC3339Nano)
 	}
-	if since := c.filter.Since; !since.IsZero() {
-		flags += " -since " + since.UTC().Format(time.RFC3339Nano)
-	}
-	if until := c.filter.Until; !until.IsZero() {
-		flags += " -until " + until.UTC().Format(time.RFC3339Nano)
+	if !d.Until.IsZero() {
+		flags += " -until " + d.Until.UTC().Format(time.RFC3339Nano)
 	}
 	return flags
 }
 
-// matchesPattern reports whether cause contains the parts of pattern in order. Each reason.Gap in the
-// pattern matches any text.
-func matchesPattern(cause, pattern string) bool {
-	for part := range strings.SplitSeq(pattern, reason.Gap) {
-		_, after, found := strings.Cut(cause, part)
-		if !found {
-			return false
-		}
-		cause = after
+// forgetSharedOrigin keeps a redrive of the group in the argument from inferring a queue from the group's name,
+// if several queues share it.
+func (s *shell) forgetSharedOrigin(ctx context.Context, d *deadScope) (err error) {
+	if strings.HasSuffix(d.dlq, deadSuffix) && d.From == "" && len(s.knownGroups(ctx, d.server).Owners[d.dlq]) > 1 {
+		names := d.names
+		names.from = triage.UnknownOrigin
+		d.DeadLetters, err = s.deadQueue(ctx, d.server, d.dlq, names)
 	}
-	return true
+	return err
 }
 
-// deadQueue returns the dead-letter queue that a command names. from is the original queue, or empty.
-func (s *shell) deadQueue(ctx context.Context, srv server, cmd *cli.Command, name, from string) (deadletter.Queue, error) {
-	q, err := srv.dead(ctx, name, from)
+// knownGroups returns what the control table knows about the groups of a queue table. It knows nothing about
+// a broker, or after an error.
+func (s *shell) knownGroups(ctx context.Context, srv server) (known tablejobs.Groups) {
+	t, isDatabase := srv.(*sqlBackend)
+	if !isDatabase || !t.loaded {
+		return known
+	}
+	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) {
+		known = (&triage.Directory{Control: ctl}).Groups(ctx, engine.NewQueue(t.db, t.table))
+	})
+	return known
+}
+
+// deadQueue returns the dead-letter queue that a command names.
+func (s *shell) deadQueue(ctx context.Context, srv server, name string, n deadNames) (deadletter.Queue, error) {
+	q, err := srv.dead(ctx, name, n.from)
 	// Completed jobs would pass for live ones.
-	if t, ok := srv.(*sqlBackend); ok && t.roleErr != nil && cmd.Bool("allow-live") {
+	if t, ok := srv.(*sqlBackend); ok && t.roleErr != nil && n.allowLive {
 		return nil, errUnknownRole
 	}
-	allowLoss := cmd.Bool("allow-loss") || s.confirmsNewTopic(ctx, srv, cmd)
-	return &checkedQueue{Queue: q, server: srv, name: name, allowLive: cmd.Bool("allow-live"), allowLoss: allowLoss}, err
+	allowLoss := n.allowLoss || s.confirmsNewTopic(ctx, srv, n.to)
+	return &checkedQueue{Queue: q, server: srv, name: name, allowLive: n.allowLive, allowLoss: allowLoss}, err
 }
 
 // confirmsNewTopic reports whether -allow-unknown accepts a Pulsar topic in -to that does not exist. That
 // is the only risk of such a redrive, so it needs no second override.
-func (s *shell) confirmsNewTopic(ctx context.Context, srv server, cmd *cli.Command) bool {
+func (s *shell) confirmsNewTopic(ctx context.Context, srv server, to string) bool {
 	p, isPulsar := srv.(*pulsarServer)
-	to := cmd.String("to")
 	if !isPulsar || to == "" || !s.allowUnknown {
 		return false
 	}

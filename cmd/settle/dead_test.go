@@ -1,18 +1,16 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"io"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -68,17 +66,6 @@ func TestDeadDelete_AsksFirstAndDeletesOnlyWhatWasConfirmed(t *testing.T) {
 	}
 	assert.Zero(t, ask(&terminalInput{before: func() { seedDeadLetters(t, q, "orders.dead", "another") }, reply: strings.NewReader("yes\n")}))
 	assert.Equal(t, 1, left(), "the dead letter added after the prompt must remain")
-}
-
-// If the queue is empty when the confirmation is prepared, a message that is dead-lettered afterwards
-// must not be deleted.
-func TestConfirmDelete_EmptyQueueSelectsNothing(t *testing.T) {
-	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
-	c := &deadSelection{queue: q.DeadLetters("orders.dead")}
-	n, err := (&shell{errs: io.Discard, interactive: true}).confirmDelete(t.Context(), c, 0)
-	require.NoError(t, err)
-	assert.Zero(t, n)
-	assert.False(t, c.filter.Only(&deadletter.Letter{ID: "1"}))
 }
 
 // A mistyped command must not redrive or delete the whole queue. A missing or contradictory selection
@@ -182,33 +169,13 @@ func TestCausePattern_SelectsOnlyFullMatches(t *testing.T) {
 	q, err := db.dead(t.Context(), "orders.dead", "")
 	require.NoError(t, err)
 	shown := 0
-	shops := deadletter.Filter{Only: func(l *deadletter.Letter) bool { return matchesPattern(l.Cause, pattern) }}
+	shops := action.Selection{Cause: pattern}.LetterFilter()
 	require.NoError(t, q.Walk(t.Context(), deadletter.Query{Filter: shops, Limit: 2}, func(*deadletter.Letter) deadletter.Action {
 		shown++
 		return deadletter.ActionKeep
 	}))
 	assert.Equal(t, 2, shown)
 	assert.Equal(t, "3 dead letters redriven\n", mustCall(t, "dead", "send-back", "-cause", pattern, "orders.dead"))
-}
-
-// A redrive of four ids fails after two. The command reports the count and the error. It must not
-// report the other ids as not found, because it never reached them.
-func TestDeadChange_EarlyFailureDoesNotReportMissingIDs(t *testing.T) {
-	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
-	for _, refused := range []int{0, 1} {
-		var out strings.Builder
-		s := &shell{out: &out, errs: io.Discard}
-		all := s.commands()
-		all.Command("dead").Command("send-back").Action = func(ctx context.Context, cmd *cli.Command) error {
-			return s.changeDead(ctx, cmd, deadChange{done: "redriven", do: func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error) {
-				return deadletter.Result{Done: 2, Refused: refused}, errors.New("the server is away")
-			}})
-		}
-		err := all.Run(t.Context(), []string{"settle", "dead", "send-back", "orders.dead", "1", "2", "3", "4"})
-		assert.EqualError(t, err, "the server is away")
-		assert.Equal(t, exitFailed, exitCode(t.Context(), err))
-		assert.Equal(t, "2 dead letters redriven\n", out.String())
-	}
 }
 
 // The suggested redrive command must address the same queue, so it repeats the flags that differ from

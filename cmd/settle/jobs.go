@@ -29,7 +29,6 @@ const (
 	searchTime = 5 * time.Second
 	// jobsPerCall bounds the bodies that a list holds in memory.
 	jobsPerCall = 200
-	stateNames  = "ready, scheduled, retrying, running, completed or dead; or, with a job record, succeeded, dropped, cancelled or expired"
 )
 
 func (s *shell) jobsCommand() *cli.Command {
@@ -56,7 +55,7 @@ func (s *shell) jobsCommand() *cli.Command {
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
 		s.command("causes", "count failed jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(), queueFlag(),
-			&cli.StringFlag{Name: "state", Usage: "count the jobs in `STATE` (default: the retrying jobs, and the ready jobs that have failed)"})),
+			&cli.StringFlag{Name: "state", Usage: "count the jobs in `STATE` (default: the waiting jobs that have failed)"})),
 		s.command("show", "print one job with its arguments, attempts, progress, steps and result", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 		}),
@@ -80,14 +79,6 @@ func searchFlags() []cli.Flag {
 	}
 }
 
-// searchNames are the names of searchFlags.
-var searchNames = []string{"type", "key", "id", "text", "argument"}
-
-// searches reports whether one of searchFlags has a value.
-func searches(cmd *cli.Command) bool {
-	return slices.ContainsFunc(searchNames, func(flag string) bool { return cmd.String(flag) != "" })
-}
-
 func timeoutFlag() cli.Flag {
 	return &cli.DurationFlag{
 		Name: "timeout", Value: searchTime, Usage: "stop a search after `DURATION`, and print how to continue",
@@ -102,11 +93,6 @@ func timeoutFlag() cli.Flag {
 
 func yesFlag() cli.Flag { return &cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation"} }
 
-// stoppedEarly returns the error for a search that ran out of time.
-func stoppedEarly(cmd *cli.Command, scanned int, next string) error {
-	return stoppedWithoutIndex(cmd, scanned, next, "")
-}
-
 // jobQueue is the queue that a jobs command names.
 type jobQueue struct {
 	sqlq.Browser
@@ -119,7 +105,7 @@ type jobQueue struct {
 	controlName string
 }
 
-func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ *jobQueue, err error) {
+func (s *shell) openJobs(ctx context.Context, name, deadLetter string) (_ *jobQueue, err error) {
 	t, err := s.openDatabase(brokerLimit)
 	if err != nil {
 		return nil, err
@@ -141,7 +127,7 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	if err != nil {
 		return nil, err
 	}
-	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: cmd.String("dead")}
+	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: deadLetter}
 	own, isListed := found.listed.Find(queue.Table().GroupValue)
 	switch owner := found.listed.QueueWith(name); {
 	case own.Kind == tablejobs.KindDead:
@@ -160,46 +146,15 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	return q, err
 }
 
-// jobFilter returns the selection of the flags, without a State. states is empty without -state.
-func jobFilter(cmd *cli.Command) (f sqlq.JobFilter, states []sqlq.JobState, err error) {
-	f = sqlq.JobFilter{Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"), Argument: cmd.String("argument")}
-	if f.CauseID, err = parseCauseID(cmd, "settle jobs causes"); err != nil {
-		return f, nil, err
-	}
-	if states, f.Final, err = parseStates(cmd.String("state")); err != nil || !cmd.IsSet("job-key") {
-		return f, states, err
-	}
-	unique, err := jobUnique(f.Type, cmd.String("job-key"), f.Key)
-	f.Key = unique.Key
-	return f, states, err
-}
-
-// parseStates parses the value of -state. The states are in the order of [sqlq.JobStates].
-func parseStates(text string) (states []sqlq.JobState, final sqlq.FinalState, err error) {
-	switch final := sqlq.FinalState(strings.ToLower(text)); final {
-	case "":
-		return nil, "", nil
-	case sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired:
-		return []sqlq.JobState{sqlq.JobCompleted}, final, nil
-	}
-	names := strings.Split(strings.ToLower(text), ",")
-	for _, name := range names {
-		if !slices.Contains(sqlq.JobStates(), sqlq.JobState(name)) {
-			return nil, "", usageErrorf("invalid -state %q; use %s; only the first six can be joined with commas", text, stateNames)
-		}
-	}
-	return slices.DeleteFunc(sqlq.JobStates(), func(s sqlq.JobState) bool { return !slices.Contains(names, string(s)) }), "", nil
-}
-
 // openJobQueues returns the queue that the argument names, those that -queue selects, or else every queue
 // of the table.
-func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, done func(), err error) {
-	if !s.coversSeveral() && (len(s.args.values) > 0 || cmd.IsSet("dead")) {
+func (s *shell) openJobQueues(ctx context.Context, deadLetter string) (queues []*jobQueue, done func(), err error) {
+	if !s.coversSeveral() && (len(s.args.values) > 0 || deadLetter != "") {
 		args, err := s.queueArguments(ctx, "QUEUE")
 		if err != nil {
 			return nil, nil, err
 		}
-		q, err := s.openJobs(ctx, cmd, args[0])
+		q, err := s.openJobs(ctx, args[0], deadLetter)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -261,10 +216,12 @@ func (q *jobQueue) attempts(job *sqlq.Job) any {
 
 // jobsList is `settle jobs list`.
 func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
-	if cmd.Int("limit") < 0 {
-		return usageErrorf("-limit must not be negative; 0 lists all")
+	sel, err := selectionOf(cmd)
+	pages, invalid := pagingOf(cmd)
+	if err = cmp.Or(invalid, err); err != nil {
+		return err
 	}
-	queues, done, err := s.openJobQueues(ctx, cmd)
+	queues, done, err := s.openJobQueues(ctx, sel.DeadLetter)
 	if err != nil {
 		return err
 	}
@@ -278,7 +235,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		}
 		printed = len(rows)
 	}
-	next, err := s.listJobs(ctx, cmd, queues, nil, func(q *jobQueue, job *sqlq.Job) error {
+	next, err := s.listJobs(ctx, queues, sel, pages, func(q *jobQueue, job *sqlq.Job) error {
 		queue := ""
 		if len(s.args.values) == 0 {
 			queue = q.name
@@ -291,13 +248,13 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 			line(queue, wide), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
 			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
-		if s.isWatched && job.ID == cmd.String("id") { // the search for message IDs may take long
+		if s.isWatched && job.ID == sel.ID { // the search for message IDs may take long
 			flush()
 		}
 		return nil
 	})
 	flush()
-	s.suggestForJobs(cmd, queues)
+	s.suggestForJobs(sel.Argument, queues)
 	switch {
 	case err != nil:
 		return err
@@ -322,15 +279,18 @@ type jobSection struct {
 }
 
 // sectionsOf returns the sections to list. No state selects all.
-func (s *shell) sectionsOf(queues []*jobQueue, only []sqlq.JobState) (sections []jobSection) {
+func (s *shell) sectionsOf(queues []*jobQueue, states []sqlq.JobState) (sections []jobSection) {
+	if len(states) == 0 {
+		states = sqlq.JobStates()
+	}
 	for _, q := range queues {
-		for _, state := range sqlq.JobStates() {
+		for _, state := range states {
 			prefix := string(state) + "."
 			if len(s.args.values) == 0 {
 				prefix = url.QueryEscape(q.name) + "/" + prefix
 			}
 			hasNone := len(s.args.values) == 0 && state == sqlq.JobDead && q.deadLetter == ""
-			if (len(only) == 0 || slices.Contains(only, state)) && !hasNone {
+			if !hasNone {
 				sections = append(sections, jobSection{q, state, prefix})
 			}
 		}
@@ -339,20 +299,12 @@ func (s *shell) sectionsOf(queues []*jobQueue, only []sqlq.JobState) (sections [
 }
 
 // listJobs visits the selected jobs, one section after another, and returns the position of the next page.
-// states applies without -state.
-func (s *shell) listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, states []sqlq.JobState, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
+func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection, pages paging, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
 	if len(queues) == 0 {
 		return "", nil
 	}
-	filter, asked, err := jobFilter(cmd)
-	if err != nil {
-		return "", err
-	}
-	if len(asked) > 0 {
-		states = asked
-	}
-	sections := s.sectionsOf(queues, states)
-	query := sqlq.JobQuery{JobFilter: filter, Preview: previewBytes}
+	sections := s.sectionsOf(queues, sel.States)
+	query := sqlq.JobQuery{JobFilter: sel.JobFilter, Preview: previewBytes}
 	if s.json {
 		query.Preview = tailPreview
 	}
@@ -360,7 +312,7 @@ func (s *shell) listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQue
 	if err != nil {
 		return "", err
 	}
-	if after := cmd.String("after"); after != "" {
+	if after := pages.after; after != "" {
 		at := slices.IndexFunc(sections, func(s jobSection) bool { return strings.HasPrefix(after, s.prefix) })
 		if at < 0 {
 			return "", errAfter
@@ -368,17 +320,16 @@ func (s *shell) listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQue
 		sections = sections[at:]
 		query.After = strings.TrimPrefix(after, sections[0].prefix)
 	}
-	limit := cmd.Int("limit")
+	limit := pages.limit
 	listed := 0
-	if row.queue != nil && cmd.String("after") == "" {
+	if row.queue != nil && pages.after == "" {
 		if err := visit(row.queue, &row.job); err != nil {
 			return "", err
 		}
 		listed++
 	}
 	scanned := 0
-	deadline := time.Now().Add(cmd.Duration("timeout"))
-	timed := limit > 0 || cmd.IsSet("timeout")
+	deadline := time.Now().Add(pages.timeout)
 	for len(sections) > 0 {
 		q := sections[0]
 		query.State = q.state
@@ -389,14 +340,14 @@ func (s *shell) listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQue
 		if limit > 0 {
 			query.Limit = min(max(limit-listed, 1), jobsPerCall)
 		}
-		if timed {
+		if pages.isTimed {
 			query.Timeout = max(time.Until(deadline), 1)
 		}
 		page, err := q.Jobs(ctx, query)
 		if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.After {
 			return "", errAfter
 		}
-		if err != nil && (len(states) > 0 || !errors.Is(err, errors.ErrUnsupported)) {
+		if err != nil && (len(sel.States) > 0 || !errors.Is(err, errors.ErrUnsupported)) {
 			return "", err
 		}
 		page.Jobs = row.removeFrom(q, page.Jobs)
@@ -415,8 +366,8 @@ func (s *shell) listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQue
 		switch next := q.prefix + page.Next; {
 		case page.Next == "":
 			sections = sections[1:]
-		case page.Stopped && timed:
-			return "", stoppedWithoutIndex(cmd, scanned, next, page.MissingIndex)
+		case page.Stopped && pages.isTimed:
+			return "", pages.stopped(scanned, next, page.MissingIndex)
 		case limit > 0 && listed == limit:
 			return next, nil
 		}

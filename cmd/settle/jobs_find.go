@@ -6,21 +6,20 @@ import (
 	"slices"
 	"time"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/settlemq/settle/sqlq"
 )
 
 // This file finds a job by its row id before a search, and explains a search that stopped.
 
-// stoppedWithoutIndex is like stoppedEarly. If index is not empty, it is the statement that would help.
-func stoppedWithoutIndex(cmd *cli.Command, scanned int, next, index string) error {
+// stopped returns the error for a search that ran out of time. If index is not empty, it is the statement
+// that would help.
+func (p paging) stopped(scanned int, next, index string) error {
 	var advice string
 	if index != "" {
 		advice = fmt.Sprintf("add an index on the key (%s), ", index)
 	}
 	return partialError(fmt.Sprintf("the search stopped after %v and %s, so there may be more matches; %sraise -timeout, or continue with -after %s",
-		cmd.Duration("timeout"), count(scanned, "row", "rows"), advice, shellQuote(next)))
+		p.timeout, count(scanned, "row", "rows"), advice, shellQuote(next)))
 }
 
 // rowMatch is the job whose row id is -id. It is listed first, because the search for message IDs may stop
@@ -45,7 +44,7 @@ func findRowMatch(ctx context.Context, sections []jobSection, query sqlq.JobQuer
 			job, _ := q.Job(ctx, query.ID, q.deadLetter) // the search reports an error that concerns its sections
 			state = job.Status
 		}
-		if section.state != state {
+		if !section.state.Includes(state) {
 			continue
 		}
 		query.State = state

@@ -59,7 +59,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	case cmd.Bool("raw") && s.json:
 		return usageErrorf("-raw and -json cannot be combined")
 	}
-	q, err := s.openJobs(ctx, cmd, args[0])
+	q, err := s.openJobs(ctx, args[0], cmd.String("dead"))
 	if err != nil {
 		return err
 	}

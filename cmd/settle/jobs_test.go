@@ -16,6 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
+var waitingStates = []sqlq.JobState{sqlq.JobReady, sqlq.JobScheduled, sqlq.JobRetrying}
+
 // jobIDs returns the row ids that settle jobs list prints.
 func jobIDs(t *testing.T, args ...string) (ids []string) {
 	t.Helper()

@@ -6,16 +6,6 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// The list shows "…" for the variable part of a cause and for a truncated end. Both forms must match
-// the original cause.
-func TestMatchesPattern_TreatsEllipsisAsWildcard(t *testing.T) {
-	assert.True(t, matchesPattern("order 10031: timeout", "order …: timeout"))
-	assert.True(t, matchesPattern("a long cause, and more", "a long c…"))
-	assert.True(t, matchesPattern("", ""))
-	assert.False(t, matchesPattern("order 10031: refused", "order …: timeout"))
-	assert.False(t, matchesPattern("timeout of order 10031", "order … timeout"))
-}
-
 func TestMySQLDSN_ConvertsURLs(t *testing.T) {
 	for url, want := range map[string]string{
 		"//app:a%40b%2Fc@db.example/shop":           "app:a@b/c@tcp(db.example:3306)/shop",

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
@@ -28,7 +29,6 @@ func (s *shell) tableGroups(ctx context.Context, b sqlq.Browser) (found tableSel
 	}
 	found.filter.Groups = d.Groups(ctx, b)
 	found.unread = cmp.Or(unread, d.Err)
-	found.reader = tablejobs.ReaderOf(b)
 	return found, err
 }
 
@@ -37,8 +37,7 @@ type tableSelection struct {
 	*sqlBackend
 	filter tablejobs.Filter
 	listed tablejobs.List
-	reader tablejobs.Reader // nil if the table has no Group column
-	unread error            // why the control table could not be read
+	unread error // why the control table could not be read
 }
 
 // selectInTable resolves -queue, which selects all queues if it is not set. A pattern may begin with the
@@ -114,20 +113,21 @@ func (s *shell) listedQueues(in *tableSelection) (queues []triage.Group) {
 	return queues
 }
 
-// skipGroup reports a group that a change leaves out. The command then exits with exitPartial.
-func (s *shell) skipGroup(skip tablejobs.Skip) {
-	if !slices.Contains(s.skippedGroups, skip.Group) {
-		s.skippedGroups = append(s.skippedGroups, skip.Group)
-		s.note("group %q skipped: %s; pass the group as the argument to include it", skip.Group, skip.Reason)
+// tableOf returns the selected queues of the table b, for an action.
+func (in *tableSelection) tableOf(b sqlq.Browser) *action.Table {
+	t := &action.Table{Jobs: b, Groups: in.filter.Groups, Queues: in.filter.Queues}
+	for _, e := range in.listed {
+		if strings.HasPrefix(e.DeadLetter, tablePrefix) {
+			t.DeadTables = append(t.DeadTables, e.TableQueue)
+		}
 	}
+	return t
 }
 
-// printResult prints the result of a change as JSON.
-func (s *shell) printResult(result map[string]any) error {
-	if len(s.skippedGroups) > 0 {
-		result["skipped_groups"] = s.skippedGroups
+func (s *shell) warnIfUnread(in *tableSelection) {
+	if in.unread != nil {
+		s.note("warning: cannot check which groups are queues and which hold dead letters: %v", in.unread)
 	}
-	return s.printJSON(result)
 }
 
 // plainPattern returns a pattern without the table that it may begin with.
@@ -158,32 +158,3 @@ func (s *shell) checkUnmatched(ctx context.Context, in *tableSelection, pattern 
 
 // nameOf returns the name of a queue. The only queue of a table without groups has the table's name.
 func (t *sqlBackend) nameOf(q sqlq.TableQueue) string { return cmp.Or(q.Name, t.table.Name) }
-
-// shares counts the messages of a change by queue.
-type shares []share
-
-type share struct {
-	queue string
-	count int
-}
-
-// add counts messages of a queue. Calls for the same queue must be consecutive.
-func (all *shares) add(queue string, n int) {
-	switch last := len(*all) - 1; {
-	case n == 0:
-	case last >= 0 && (*all)[last].queue == queue:
-		(*all)[last].count += n
-	default:
-		*all = append(*all, share{queue, n})
-	}
-}
-
-// subject names the queues in a question.
-func (all shares) subject() string { return count(len(all), "queue", "queues") }
-
-// noteShares lists the queues of a change that -queue has selected. describe formats a count.
-func (s *shell) noteShares(all shares, describe func(int) string) {
-	for _, one := range all {
-		s.note("queue %q: %s", one.queue, describe(one.count))
-	}
-}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -109,7 +108,7 @@ func outcomeText(job *sqlq.Job, i int) string {
 func nextStart(job *sqlq.Job, i int) time.Time {
 	isLast := i == len(job.History)-1
 	switch {
-	case isLast && slices.Contains(waitingStates, job.Status):
+	case isLast && sqlq.JobWaiting.Includes(job.Status):
 		return job.Due
 	case isLast, job.History[i+1].AfterGap:
 		return time.Time{}

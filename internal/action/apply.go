@@ -37,7 +37,6 @@ type Result struct {
 	Missing int // dead letters that were counted or named, but are gone
 
 	Refusals []Refusal // the reasons for the first of Skipped and Failed
-	Queues   []Share   // divides Done by the queues of a Table
 }
 
 // Refusal is the reason why one job or dead letter is not changed.
@@ -88,13 +87,15 @@ func (p *Plan) Apply(ctx context.Context, progress func(Result)) (Result, error)
 		}
 		for part.IDs = range slices.Chunk(part.IDs, size) {
 			step, err := change(ctx, part, report)
-			sum = sum.plus(step)
-			if s.Table != nil {
-				sum.Queues = addShare(sum.Queues, s.Table.NameOf(part.Queue, part.Group), step.Done)
-			}
-			if err != nil {
+			if sum = sum.plus(step); err != nil {
 				return sum, err
 			}
+		}
+	}
+	for _, table := range p.tables {
+		step, err := table.Apply(ctx, report)
+		if sum = sum.plus(step); err != nil {
+			return sum, err
 		}
 	}
 	return sum, nil
@@ -120,9 +121,8 @@ func (p *Plan) changeJobs(ctx context.Context, part part, report func(Result)) (
 
 // changeDeadRows changes dead letters of a Table. It spares one that was redriven and has failed again.
 func (p *Plan) changeDeadRows(ctx context.Context, part part, report func(Result)) (Result, error) {
-	// The table's reader has decided that these rows are dead letters, whatever else their group holds.
-	f := deadletter.Filter{IDs: part.IDs, Until: boundAfter(part.Latest), AllowLive: true}
-	return p.changeLetters(ctx, p.selection.Table.DeadLetters(part.Queue, part.Group), f, len(part.IDs), report)
+	rows := deadRows{Queue: p.selection.Table.deadLetters(part.Queue, part.Group)}
+	return p.changeLetters(ctx, rows, deadletter.Filter{IDs: part.IDs, Until: boundAfter(part.Latest)}, len(part.IDs), report)
 }
 
 // changeLetters redrives or deletes dead letters. expected is their number, or 0 if it is unknown.

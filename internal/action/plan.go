@@ -55,6 +55,7 @@ type Plan struct {
 	review    *Review
 	parts     []part               // the rows of a Queue or Table
 	counted   map[string]time.Time // when each of DeadLetters failed, by ID; nil without a Review
+	tables    []*Plan              // the plans for Table.DeadTables
 	applied   atomic.Bool
 }
 
@@ -94,7 +95,9 @@ func (s Selection) Plan(ctx context.Context, c Change, review *Review) (*Plan, e
 	case s.isDead() && c.Kind != Redrive && c.Kind != Delete, !s.isDead() && c.Kind == Redrive:
 		err = fmt.Errorf("the action %q does not apply to this selection: %w", c.Kind, errors.ErrUnsupported)
 	case s.DeadLetters == nil:
-		err = p.findRows(ctx)
+		if err = p.findRows(ctx); err == nil && s.isDead() {
+			err = p.addDeadTables(ctx)
+		}
 	case review != nil:
 		err = p.countLetters(ctx)
 	default:

@@ -76,6 +76,23 @@ func (p *Plan) countLetters(ctx context.Context) error {
 	return err
 }
 
+// addDeadTables counts the selected dead letters of a Table that are in separate tables.
+func (p *Plan) addDeadTables(ctx context.Context) error {
+	for _, q := range p.selection.Table.deadTables() {
+		own := &Plan{selection: p.selection, change: p.change, review: &Review{}, Causes: p.Causes}
+		own.selection.Table = nil
+		own.selection.DeadLetters = q.Queue
+		if err := own.countLetters(ctx); err != nil {
+			return err
+		}
+		p.Causes = own.Causes
+		p.Count += own.Count
+		p.Queues = addShare(p.Queues, q.Listed, own.Count)
+		p.tables = append(p.tables, own)
+	}
+	return nil
+}
+
 // letterFilter returns the filter that selects the dead letters of the plan.
 func (p *Plan) letterFilter() deadletter.Filter {
 	f := p.selection.LetterFilter()

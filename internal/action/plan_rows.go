@@ -196,11 +196,18 @@ func (s Selection) firstPage(ctx context.Context, f sqlq.JobFilter, preview int)
 
 // selectAll returns the IDs of all rows that match a filter.
 func (s Selection) selectAll(ctx context.Context, f sqlq.JobFilter) ([]tablejobs.Part, []Skip, error) {
-	if s.Table != nil {
-		return s.Table.reader().Select(ctx, s.tableFilter(f))
+	queue := s.Queue
+	if t := s.Table; t != nil {
+		queue = t.Jobs
+		switch {
+		case t.reader() != nil:
+			return t.reader().Select(ctx, s.tableFilter(f))
+		case s.isDead(), !t.filter().Selects(queue.Table().Name):
+			return nil, nil, nil
+		}
 	}
-	ids, err := s.Queue.SelectJobs(ctx, f)
-	return []tablejobs.Part{{IDs: ids}}, nil, err
+	ids, err := queue.SelectJobs(ctx, f)
+	return []tablejobs.Part{{Queue: queue.Table().Name, IDs: ids}}, nil, err
 }
 
 // stateReader is a queue of package sqlq. It reads the rows of any group of its table.
@@ -241,7 +248,7 @@ func (f *finder) readCauses(ctx context.Context) error {
 			}
 			matches := matchesCause(s.Cause, job.Cause)
 			if ok && matches && f.review != nil {
-				f.Causes.Add(OfJob(&job, part.Queue))
+				f.Causes.Add(OfJob(&job, ""))
 			}
 			return !matches
 		})

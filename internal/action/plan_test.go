@@ -238,3 +238,34 @@ func TestPlan_IsPartialAfterADeadlineOnlyIfPortable(t *testing.T) {
 	sel.Within = &p.Bounds
 	assert.Equal(t, 5, s.apply(s.plan(sel, action.Delete, nil)).Done)
 }
+
+func TestPlan_OfAnEmptyQueueSparesALaterDeadLetter(t *testing.T) {
+	s := newSite(t)
+	p := s.confirm(s.letters(false), action.Delete, false, func() { s.addDead(1, "late") })
+	assert.Zero(t, s.apply(p).Done)
+	assert.Equal(t, 1, s.count("queue = 'a.dead'"))
+}
+
+func TestLetterFilter_MatchesThePartsOfACauseInOrder(t *testing.T) {
+	matches := func(pattern, cause string) bool {
+		f := action.Selection{Cause: pattern}.LetterFilter()
+		return f.Match(&deadletter.Letter{Cause: cause})
+	}
+	assert.True(t, matches("order …: timeout", "order 10031: timeout"))
+	assert.True(t, matches("a long c…", "a long cause, and more"))
+	assert.True(t, matches("", ""))
+	assert.False(t, matches("order …: timeout", "order 10031: refused"))
+	assert.False(t, matches("order … timeout", "timeout of order 10031"))
+}
+
+func TestApply_EarlyEndCountsNoIDAsMissing(t *testing.T) {
+	s := newSite(t)
+	s.addDead(4, "timeout")
+	sel := action.Selection{DeadLetters: slowQueue{s.queue.DeadLetters("a.dead")}, IDs: []string{"1", "2", "3", "4"}}
+	r, err := s.plan(sel, action.Redrive, nil).Apply(t.Context(), nil)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	assert.Equal(t, action.Result{Total: 4, Done: 2}, r)
+
+	sel.DeadLetters = s.queue.DeadLetters("a.dead")
+	assert.Equal(t, action.Result{Total: 4, Done: 2, Missing: 2}, s.apply(s.plan(sel, action.Redrive, nil)))
+}

@@ -1,15 +1,11 @@
 package action
 
 import (
-	"fmt"
-
-	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/tablejobs"
-	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Table is many queues of a table that has a Group column.
+// Table is many queues of a table. One without a Group column has a single queue, with the name of the table.
 type Table struct {
 	// Jobs is any queue of the table. It must be a [tablejobs.Source].
 	Jobs sqlq.Browser
@@ -19,6 +15,9 @@ type Table struct {
 	Queues []string
 	// Consumers has the queues that this process consumes, by name. Their SQL may differ from that of Jobs.
 	Consumers map[string]sqlq.Browser
+	// DeadTables has the queues whose dead letters are in a separate table. A portable plan takes neither
+	// them, nor a table without a Group column.
+	DeadTables []sqlq.TableQueue
 }
 
 // Skip is a group that a pattern matches, but that a plan does not cover.
@@ -44,16 +43,17 @@ func (t *Table) NameOf(queue, group string) string {
 	return queue
 }
 
-// DeadLetters returns the dead letters in a group that is listed under a queue.
-func (t *Table) DeadLetters(queue, group string) deadletter.Queue {
-	if queue != group && !t.isShared(group) {
-		return t.queue(queue).(deadletter.Source).DeadLetters(group)
-	}
-	letters := t.Jobs.WithQueue(triage.UnknownOrigin).(deadletter.Source).DeadLetters(group)
-	return triage.WithoutOrigin(letters, fmt.Sprintf("%s: dead letters", t.Jobs.WithQueue(group).Name()))
+func (t *Table) filter() tablejobs.Filter {
+	return tablejobs.Filter{Groups: t.Groups, Queues: t.Queues}
 }
 
 // tableFilter returns the rows of Table that a change covers among those of a filter.
-func (s Selection) tableFilter(f sqlq.JobFilter) tablejobs.Filter {
-	return tablejobs.Filter{JobFilter: f, Since: s.Since, Until: s.Until, IDs: s.IDs, Groups: s.Table.Groups, Queues: s.Table.Queues, Changes: true}
+func (s Selection) tableFilter(jobs sqlq.JobFilter) tablejobs.Filter {
+	f := s.Table.filter()
+	f.JobFilter = jobs
+	f.Since = s.Since
+	f.Until = s.Until
+	f.IDs = s.IDs
+	f.Changes = true
+	return f
 }
