@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -75,6 +76,11 @@ func (s *shell) readJobCauses(ctx context.Context, sel selection) (all []*action
 	s.suggestForJobs(sel.Argument, queues)
 	for _, q := range queues {
 		all = append(all, byQueue[q].Sorted()...)
+	}
+	for _, c := range all {
+		if sel.Failed || slices.Equal(sel.States, []sqlq.JobState{sqlq.JobRetrying}) {
+			c.ID = reason.FailedID(c.ID)
+		}
 	}
 	slices.SortStableFunc(all, func(a, b *action.Cause) int { return cmp.Compare(b.Count, a.Count) })
 	return all, err

@@ -119,7 +119,7 @@ func TestQueueFlag_CoversDeadLetters(t *testing.T) {
 			s.exec("UPDATE jobs SET attempt = 2, final_state = 'dead' WHERE id = %s", s.enqueue(s.orders, 1, settle.Message{To: "t-d.dead"})[0])
 		})
 		assert.Zero(t, code, screen)
-		assert.Equal(t, "queue \"t-a\": 2 dead letters\nqueue \"t-d\": 2 dead letters\n2 queues: permanently delete 4 dead letters? [y/N] 4 dead letters deleted\n", screen)
+		assert.Equal(t, "queue \"t-a\": 2 dead letters\nqueue \"t-d\": 2 dead letters\nlast error: timeout\n2 queues: permanently delete 4 dead letters? [y/N] 4 dead letters deleted\n", screen)
 
 		_, suggested, _ := strings.Cut(s.run("dead list -queue t-*").errs, "in all these queues:   settle -url URL")
 		assert.Equal(t, "4 dead letters redriven\n", mustCall(t, append([]string{"-url", s.url}, shellWords(t, suggested)...)...))

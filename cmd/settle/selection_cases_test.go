@@ -208,7 +208,7 @@ func TestCause_GroupsEmailAddresses(t *testing.T) {
 	assert.Regexp(t, `\n +2 +mail to …@… bounced +`+causeID(ann), s.run("dead list orders.dead").out)
 	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+causeID(ann)+" orders.dead").out, "2 dead letters")
 	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+reason.ID(ann)+" orders.dead").out, "1 dead letter ", "the ID of earlier releases")
-	assert.Contains(t, s.run("dead list -json -cause ann@ orders.dead").out, `"cause_id":"`+reason.ID(ann)+`"`, "a row with one address selects no other")
+	assert.Contains(t, s.run("dead list -cause ann@ orders.dead").errs, "-cause-id "+causeID(ann)+" -cause ann@", "the hint selects no other address")
 
 	ui := s.standaloneUI()
 	assert.Contains(t, visit(ui, "", s.sourceOf("orders")).text(), "2 mail to …@… bounced")

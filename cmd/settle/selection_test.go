@@ -84,11 +84,47 @@ func TestJobsChange_FailsIfSelectedJobWasMissed(t *testing.T) {
 	for command, code := range map[string]int{"cancel": exitPartial, "priority -to 3": exitPartial, "run": exitOK} {
 		s.exec("DELETE FROM jobs")
 		ids := s.enqueue(s.orders, 2, settle.Message{Delay: time.Hour})
-		a := s.confirmAfter("jobs "+command+" -all orders", func() {
+		a := s.confirmAfter("jobs "+command+" -state scheduled orders", func() {
 			require.NoError(t, s.orders.Reschedule(t.Context(), ids[0], 0))
 		})
 		assert.Contains(t, a.out, "1 skipped", command)
 		assert.Equal(t, code, a.code, command)
+	}
+}
+
+func TestJobsCancel_KeepsAJobThatMovesBetweenWaitingStates(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		for _, selection := range []string{"orders", "-state waiting orders", "-state ready,scheduled,retrying orders", "-state waiting,running -queue orders"} {
+			s.exec("DELETE FROM jobs")
+			s.enqueue(s.orders, 1, settle.Message{Key: "other"})
+			s.enqueue(s.orders, 2, settle.Message{Key: "acme"})
+			s.enqueue(s.orders, 1250, settle.Message{Key: "acme", Delay: time.Hour})
+			s.exec("UPDATE jobs SET attempt = 2 WHERE id %% 2 = 0")
+			screen, code := s.answer("jobs cancel -key acme "+selection, "y\n", func() {
+				s.exec("UPDATE jobs SET retry_after = created_at WHERE id %% 3 = 0")
+				s.exec("UPDATE jobs SET attempt = 3 WHERE id %% 5 = 0")
+			})
+			assert.Contains(t, screen, "1252 jobs cancelled\n", selection)
+			assert.Zero(t, code, screen)
+			assert.Equal(t, 1, s.countRows("jobs WHERE processed_at IS NULL"), selection)
+		}
+	})
+}
+
+func TestConfirmation_ShowsUpToFiveErrors(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	for _, to := range []string{"orders", "orders.dead"} {
+		for _, cause := range []string{"order 1001", "order 1001", "order 1002", "order 1003", "order 1004", "order 1005", "disk\x1b[2J full"} {
+			s.addFailed(settle.Message{To: to}, cause)
+		}
+	}
+	for _, command := range []string{"jobs cancel -all orders", "jobs cancel -all -queue orders", "dead delete -all orders.dead", "dead delete -all -queue orders"} {
+		screen, _ := s.answer(command, "n\n", nil)
+		assert.Equal(t, 4, strings.Count(screen, "last error: order 100"), screen)
+		assert.Regexp(t, "last error: disk.* full\n(.*\n){3}last error: and others\n", screen)
+		assert.NotContains(t, screen, "\x1b")
 	}
 }
 
