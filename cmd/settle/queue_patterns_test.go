@@ -147,7 +147,6 @@ func TestQueueFlag_RejectsUnclearSelections(t *testing.T) {
 		"dead redrive -all -queue * -from t-a":              "-from applies to one queue",
 		"dead redrive -all -queue * -to nowhere":            "unknown queue",
 		"dead list -each -queue * -after 7":                 "invalid -after",
-		"dead list -queue * -url amqp://127.0.0.1:1/":       "needs a queue table",
 		"pause -queue t-* other":                            "unexpected argument",
 		"pause -queue x-*":                                  "matches no queue",
 		"pause t-a typo":                                    "probably a typo",
@@ -157,6 +156,7 @@ func TestQueueFlag_RejectsUnclearSelections(t *testing.T) {
 		assert.Equal(t, exitUsage, a.code, command)
 		assert.Contains(t, a.errs, want, command)
 	}
+	assert.Contains(t, call(t, "", "dead", "list", "-queue", "*", "-url", "amqp://127.0.0.1:1/").errs, "needs a queue table")
 	none := s.run("jobs cancel -all -queue x-*")
 	assert.Equal(t, "0 jobs cancelled\n", none.out)
 	assert.Contains(t, none.errs, "matches no queue")

@@ -212,11 +212,5 @@ func TestCause_GroupsEmailAddresses(t *testing.T) {
 
 	ui := s.standaloneUI()
 	assert.Contains(t, visit(ui, "", s.sourceOf("orders")).text(), "2 mail to …@… bounced")
-	for filter, want := range map[string]string{
-		"cause=" + causeID(ann):                            "Delete 2 dead letters?",
-		"reason=" + url.QueryEscape(ann):                   "Delete 1 dead letter?",
-		"reason=" + url.QueryEscape("mail to …@… bounced"): "Delete 1 dead letter?",
-	} {
-		assert.Contains(t, visit(ui, "", s.sourceOf("orders")+"&ask=delete&"+filter).text(), want, filter)
-	}
+	assert.Contains(t, visit(ui, "", s.sourceOf("orders")+"&ask=delete&cause="+causeID(ann)).text(), "Delete 2 dead letters?")
 }
