@@ -76,8 +76,8 @@ func reportOnce(t *testing.T, source settle.Source, dead string) []string {
 	return []string{"-control-url", "sqlite:" + path}
 }
 
-// serveUI runs settle ui until stop is called. get returns a page, or the text of an error.
-func serveUI(t *testing.T, args ...string) (get func(address string) string, stop func()) {
+// startUI runs settle ui until stop is called, and returns the link that it prints.
+func startUI(t *testing.T, args ...string) (link string, stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	printed, out := io.Pipe()
 	code := make(chan int, 1)
@@ -87,19 +87,27 @@ func serveUI(t *testing.T, args ...string) (get func(address string) string, sto
 	}()
 	link, err := bufio.NewReader(printed).ReadString('\n')
 	require.NoError(t, err)
-	get = func(address string) string {
-		response, err := http.Get(strings.TrimSpace(link) + html.UnescapeString(address))
+	return strings.TrimSpace(link), func() {
+		cancel()
+		assert.Zero(t, <-code)
+	}
+}
+
+// serveUI is like startUI, and opens the link. get returns a page, or the text of an error.
+func serveUI(t *testing.T, args ...string) (get func(address string) string, stop func()) {
+	link, stop := startUI(t, args...)
+	c := newUIClient(t)
+	c.send(http.MethodGet, link+"&asset=icon.svg")
+	home, _, _ := strings.Cut(link, "?")
+	return func(address string) string {
+		response, err := c.Get(home + html.UnescapeString(address))
 		if err != nil {
 			return err.Error()
 		}
 		defer response.Body.Close()
 		body, _ := io.ReadAll(response.Body)
 		return string(body)
-	}
-	return get, func() {
-		cancel()
-		assert.Zero(t, <-code)
-	}
+	}, stop
 }
 
 // The worker records a backlog of 0 and stops. Seven messages arrive after that.

@@ -150,6 +150,8 @@ func (s *shell) commands() *cli.Command {
 			s.storedSchedulesCommand(),
 			s.command("ui", "serve the web UI for a database or a broker on this machine, without a running service", "[BROKER-QUEUE...]", s.ui, []cli.Flag{
 				&cli.StringFlag{Name: "listen", Value: "127.0.0.1:8080", Usage: "listen on the loopback `ADDRESS`"},
+				&cli.StringFlag{Name: "ui-token", Sources: cli.EnvVars("SETTLE_UI_TOKEN"), HideDefault: true, Usage: "use `TOKEN` in the link, instead of a random one"},
+				&cli.StringFlag{Name: "auth-proxy", Sources: cli.EnvVars("SETTLE_UI_AUTH_PROXY"), Usage: "require no token, because the proxy at `URL` authenticates"},
 				&cli.BoolFlag{Name: "read-only", Usage: "reject every change"},
 				&cli.StringSliceFlag{Name: "outbox", Usage: "also show the outbox `TABLE`, such as one in another schema (repeatable)"},
 				&cli.StringSliceFlag{Name: "schedules", Usage: "also show the schedule `TABLE` (repeatable)"},

@@ -9,8 +9,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/netip"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -27,13 +25,13 @@ import (
 // uiGrace is how long open requests may finish after an interrupt.
 const uiGrace = 2 * time.Second
 
-// ui is `settle ui`. The UI has no login, so it is served only to this machine.
+// ui is `settle ui`.
 func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	if err := s.checkBrokerArguments(); err != nil {
 		return err
 	}
 	with := uiTables{outboxes: cmd.StringSlice("outbox"), schedules: cmd.StringSlice("schedules"), readOnly: cmd.Bool("read-only")}
-	address, err := loopbackAddress(cmd.String("listen"))
+	access, err := uiAccessOf(cmd)
 	if err != nil {
 		return err
 	}
@@ -71,13 +69,13 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 			}
 		})
 	}
-	listener, err := net.Listen("tcp", address)
+	listener, err := net.Listen("tcp", access.address)
 	if err != nil {
 		return usageErrorf("%w; choose another port with -listen, such as 127.0.0.1:0 for any free one", err)
 	}
-	server := &http.Server{Handler: localOnly(settleui.NewStandalone(o.Options)), ReadHeaderTimeout: requestTimeout}
+	server := &http.Server{Handler: access.handler(o.Options), ReadHeaderTimeout: requestTimeout}
 	s.note("showing %s; press Ctrl-C to stop", strings.Join(o.shown, ", "))
-	link := "http://" + listener.Addr().String() + "/"
+	link := access.link(listener.Addr())
 	if s.json {
 		_ = s.printJSON(map[string]any{"url": link, "read_only": o.ReadOnly})
 	} else {
@@ -233,35 +231,4 @@ func (s *shell) findTables(ctx context.Context, with uiTables, t *sqlBackend, sk
 
 func sortedSet(a, b []string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
-}
-
-// loopbackAddress validates -listen. It never resolves a name, because that could lead elsewhere.
-func loopbackAddress(text string) (string, error) {
-	host, port, err := net.SplitHostPort(text)
-	switch {
-	case err != nil:
-		return "", usageErrorf("invalid -listen %q; write 127.0.0.1:8080", text)
-	case !isLoopback(host):
-		return "", usageErrorf("-listen %q is not a loopback address, and the UI has no login; write 127.0.0.1:%s and use an SSH tunnel, or mount package settleui behind your own authentication", text, port)
-	case strings.EqualFold(host, "localhost"):
-		host = "127.0.0.1"
-	}
-	return net.JoinHostPort(host, port), nil
-}
-
-func isLoopback(host string) bool {
-	ip, err := netip.ParseAddr(host)
-	return strings.EqualFold(host, "localhost") || err == nil && ip.IsLoopback()
-}
-
-// localOnly rejects requests for other host names. Otherwise a web page could read the UI by
-// pointing its own name at the loopback address (DNS rebinding). Any port is accepted, for tunnels.
-func localOnly(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !isLoopback((&url.URL{Host: r.Host}).Hostname()) {
-			http.Error(w, "settle ui answers only as localhost or a loopback address; open the URL that it printed", http.StatusForbidden)
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
 }

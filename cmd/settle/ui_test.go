@@ -45,26 +45,11 @@ func TestUI_ServesDiscoveredTablesOnlyToLocalNames(t *testing.T) {
 	}()
 	link, err := bufio.NewReader(printed).ReadString('\n')
 	require.NoError(t, err, errs.String())
-	request := func(method, host string) (int, string) {
-		r, err := http.NewRequestWithContext(ctx, method, strings.TrimSpace(link), nil)
-		require.NoError(t, err)
-		r.Host = host
-		r.Close = true
-		response, err := http.DefaultClient.Do(r)
-		require.NoError(t, err)
-		defer response.Body.Close()
-		body, err := io.ReadAll(response.Body)
-		require.NoError(t, err)
-		return response.StatusCode, string(body)
-	}
-	status, body := request(http.MethodGet, "localhost:9000")
-	assert.Equal(t, http.StatusOK, status)
-	assert.Contains(t, body, "invoices")
-	status, body = request(http.MethodGet, "other.example.com")
-	assert.Equal(t, http.StatusForbidden, status)
-	assert.NotContains(t, body, "invoices")
-	status, _ = request(http.MethodPost, "")
-	assert.Equal(t, http.StatusForbidden, status)
+	link = strings.TrimSpace(link)
+	c := newUIClient(t)
+	assert.Regexp(t, "(?s)^200.*invoices", c.send(http.MethodGet, link, "Host", "localhost:9000"))
+	assert.Regexp(t, "^403 .* only as localhost", c.send(http.MethodGet, link, "Host", "other.example.com"))
+	assert.Regexp(t, "(?s)^403.*read-only", c.send(http.MethodPost, link, "Host", "localhost:9000"))
 
 	stop()
 	assert.Equal(t, exitOK, <-code)
