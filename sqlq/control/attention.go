@@ -174,15 +174,6 @@ func (e *evidence) addSample(s sample) {
 	}
 }
 
-// trend returns the direction of the backlog. Delayed messages do not make it grow.
-func (e *evidence) trend(now time.Time) Trend {
-	t := trendOf(e.samples, e.Recent, now)
-	if t.Growing && e.Sampled.Sub(e.delayedAt) < time.Minute {
-		return Trend{}
-	}
-	return t
-}
-
 // attention returns the conditions of the queue that need attention.
 func (e *evidence) attention(f *Fleet) (all []Attention) {
 	add := func(kind AttentionKind, name, format string, args ...any) {

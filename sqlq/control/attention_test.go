@@ -226,3 +226,36 @@ func TestTrend_FromSamples(t *testing.T) {
 		assert.False(t, trendOf(samples, Counts{}, now.Add(3*time.Minute)).Known)
 	}
 }
+
+func TestTrend_PredictsNothingWithoutAConsumingWorker(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	open := WorkerQueue{State: settle.StateOpen.String()}
+	// The backlog fell for two minutes. The worker's last report is ago, and later samples are 30 s apart.
+	trend := func(state WorkerState, q WorkerQueue, ago time.Duration, later ...int) Trend {
+		var e evidence
+		e.addWorker(Worker{State: state, Seen: now.Add(-ago)}, q, false)
+		for i, n := range []int{6200, 6150, 6100, 6050, 6000} {
+			e.addSample(sample{At: now.Add(-ago - time.Duration(4-i)*30*time.Second), Backlog: &n})
+		}
+		for i, n := range later {
+			e.addSample(sample{At: now.Add(time.Duration(i+1-len(later)) * 30 * time.Second), Backlog: &n})
+		}
+		return e.trend(now)
+	}
+	for name, still := range map[string]Trend{
+		"killed":           trend(WorkerLost, open, 30*time.Second, 5990),
+		"killed, recorded": trend(WorkerLost, open, time.Minute, 5990, 5990),
+		"killed long ago":  trend(WorkerLost, open, 10*time.Minute, 5990),
+		"stopped":          trend(WorkerStopped, open, 0),
+		"paused":           trend(WorkerLive, WorkerQueue{State: settle.StatePaused.String()}, 0),
+		"open breaker":     trend(WorkerLive, WorkerQueue{State: open.State, Breaker: true}, 0),
+	} {
+		assert.Equal(t, "not moving", still.String(), name)
+		assert.Zero(t, still.EmptyIn, name)
+	}
+	assert.Equal(t, time.Hour, trend(WorkerLive, open, 0).EmptyIn)
+	assert.Positive(t, trend(WorkerLost, open, time.Minute, 5950, 5900).EmptyIn, "a worker that does not report")
+	assert.True(t, trend(WorkerLost, open, 90*time.Second, 7000, 8000, 9000).Growing)
+	assert.False(t, trend(WorkerStopped, open, time.Minute, 0).Still)
+}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
 )
 
@@ -24,6 +25,9 @@ type Trend struct {
 	// Growing reports a rise that is more than noise: at least 10 messages and 2%, to a backlog that
 	// takes the workers more than 10 s. If the rows are too many to count, it reports a rising age.
 	Growing bool
+	// Still reports a backlog that does not move: its workers are lost, stopped, paused or disconnected, or
+	// have finished nothing for minutes. It does not depend on Known, and is false while Growing is true.
+	Still bool
 	// PerMinute is the change of the backlog. It is negative while the backlog shrinks.
 	PerMinute float64
 	// EmptyIn is the time until the queue is empty at that rate. It is 0 unless the backlog shrinks.
@@ -37,6 +41,8 @@ func (t Trend) String() string {
 		return fmt.Sprintf("growing by %.0f per minute", t.PerMinute)
 	case t.Growing:
 		return "growing"
+	case t.Still:
+		return "not moving"
 	case !t.Known:
 		return "unknown"
 	case t.EmptyIn >= 2*time.Hour:
@@ -89,6 +95,41 @@ func standsStill(samples []sample) bool {
 		return false
 	}
 	return !samples[len(samples)-1].depth().MovedSince(earlier.depth())
+}
+
+// trend returns the direction of the backlog. Delayed messages do not make it grow.
+func (e *evidence) trend(now time.Time) Trend {
+	t := trendOf(e.samples, e.Recent, now)
+	switch {
+	case t.Growing && e.Sampled.Sub(e.delayedAt) < time.Minute:
+		return Trend{}
+	case !t.Growing && e.isStill(now): // an earlier fall predicts nothing
+		return Trend{Known: t.Known, Still: true, PerMinute: max(t.PerMinute, 0)}
+	}
+	return t
+}
+
+// isStill reports whether the queue has a backlog that no worker reduces.
+func (e *evidence) isStill(now time.Time) bool {
+	consumes := func(q WorkerQueue) bool { return q.State == settle.StateOpen.String() && !q.Breaker }
+	switch {
+	case e.Backlog == nil || *e.Backlog == 0 || now.Sub(e.Sampled) > staleAfter:
+		return false
+	case e.lastSeen.IsZero(), slices.ContainsFunc(e.live, consumes), len(e.live) == 0 && e.consumers > 0:
+		return e.Recent.settled() == 0 && standsStill(e.samples)
+	}
+	// A lost worker may have run until its next report was due. A later fall shows a worker that does not report.
+	return !fellSince(e.samples, e.lastSeen.Add(reportEvery))
+}
+
+// fellSince reports whether the backlog fell between two samples that were taken after since.
+func fellSince(samples []sample, since time.Time) bool {
+	for i := 1; i < len(samples); i++ {
+		if samples[i-1].At.After(since) && *samples[i].Backlog < *samples[i-1].Backlog {
+			return true
+		}
+	}
+	return false
 }
 
 // trendOf derives a trend from samples that have a Backlog, oldest first.
