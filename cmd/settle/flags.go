@@ -33,6 +33,9 @@ func (s *shell) parseShared(ctx context.Context, cmd *cli.Command) (_ context.Co
 	if err := s.scope.check(); err != nil {
 		return ctx, err
 	}
+	for _, hint := range pasteHintsOf(cmd) {
+		s.note("note: %s", hint)
+	}
 	s.args, err = argumentsOf(cmd)
 	return ctx, err
 }

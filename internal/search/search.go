@@ -4,9 +4,9 @@ package search
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -31,7 +31,7 @@ func CheckLength(fields ...string) error {
 
 // Text is a prepared search text.
 type Text struct {
-	forms [][]byte // the text as typed, and as it appears inside a JSON string
+	forms [][]byte // the text as typed, and with its \u escapes decoded
 	exact bool     // the text is not UTF-8, so it has no case
 }
 
@@ -41,25 +41,30 @@ func New(text string) Text {
 		return Text{forms: [][]byte{[]byte(text)}, exact: true}
 	}
 	t := Text{forms: [][]byte{bytes.ToLower([]byte(text))}}
-	for _, escapeHTML := range []bool{false, true} {
-		var quoted bytes.Buffer
-		enc := json.NewEncoder(&quoted)
-		enc.SetEscapeHTML(escapeHTML)
-		_ = enc.Encode(text) // a string always encodes
-		form := bytes.ToLower(quoted.Bytes()[1 : quoted.Len()-len("\"\n")])
-		if !slices.ContainsFunc(t.forms, func(f []byte) bool { return bytes.Equal(f, form) }) {
-			t.forms = append(t.forms, form)
-		}
+	if strings.Contains(text, `\u`) { // it was copied from JSON, which a database may store decoded
+		t.forms = append(t.forms, bytes.ToLower(unescape([]byte(text))))
 	}
 	return t
 }
 
-// In reports whether the text occurs in b, ignoring case.
+// maxNesting is how often escapes are decoded: for JSON, and for JSON inside one of its strings.
+const maxNesting = 2
+
+// In reports whether the text occurs in b, ignoring case. Any of its characters may be a JSON escape in b.
 func (t Text) In(b []byte) bool {
-	if !t.exact {
-		b = bytes.ToLower(b)
+	if t.exact {
+		return bytes.Contains(b, t.forms[0])
 	}
-	return slices.ContainsFunc(t.forms, func(form []byte) bool { return bytes.Contains(b, form) })
+	for level := 0; ; level++ {
+		lower := bytes.ToLower(b)
+		if slices.ContainsFunc(t.forms, func(form []byte) bool { return bytes.Contains(lower, form) }) {
+			return true
+		}
+		if level == maxNesting || bytes.IndexByte(b, '\\') < 0 {
+			return false
+		}
+		b = unescape(b)
+	}
 }
 
 // InMessage reports whether the text occurs in cause, or in the body, type, key, ID, correlation ID
