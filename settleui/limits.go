@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/limitinput"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -48,9 +46,17 @@ func (l limitRow) Scope() string {
 	case l.By == control.ByQueue:
 		return "whole queue"
 	case l.Key != "":
-		return field + " = " + l.Key
+		return field + " = " + shownKey(l.Key)
 	}
 	return "each " + field
+}
+
+// shownKey quotes a key whose outer spaces a page would not show, or that could be taken for such a key.
+func shownKey(key string) string {
+	if search.Trim(key) != key || strings.HasPrefix(key, `"`) {
+		return strconv.Quote(key)
+	}
+	return key
 }
 
 // Exempt reports whether the limit frees its key from the general limit.
@@ -91,7 +97,7 @@ func (v visibility) newLimitedQueue(q control.Queue, search string, skip, size i
 		for _, use := range q.Usage {
 			own := func(l control.Limit) bool { return l.By == use.By && l.Key == use.Key }
 			if own(limit) || use.By == limit.By && limit.Key == "" && !slices.ContainsFunc(q.Limits, own) {
-				use.Key = cut(use.Key, excerptSize)
+				use.Key = shownKey(cut(use.Key, excerptSize))
 				if !v.limitKeys(use.By) {
 					use.Key = ""
 				}
@@ -117,64 +123,27 @@ func (h *handler) sharedQueues(ctx context.Context) ([]control.Queue, error) {
 	return h.control().Queues(ctx)
 }
 
-// limitInput is the content of the form that sets a limit. Effect is "exempt", or else "limit" or empty.
-type limitInput struct {
-	Effect, By, Header, Key string
-	limitinput.Amounts
+// controlPage is one queue with the forms that change its pause and limits.
+type controlPage struct {
+	frame
+	At    address
+	Queue limitedQueue
+	Err   error
+
+	Edited     *limitRow // nil if the form sets a new limit
+	Input      limitInput
+	AsksSpaces bool // the key of Input needs a confirmation
+
+	PauseLengths         []figure
+	PauseFor, PauseUntil string
 }
 
-func inputOf(l control.Limit) limitInput {
-	in := limitInput{By: string(l.By), Key: l.Key, Amounts: limitinput.Of(l)}
-	if name, ok := headerOf(l.By); ok {
-		in.By = "header"
-		in.Header = name
-	}
-	if isExemption(l) {
-		in.Effect = "exempt"
-	}
-	return in
-}
+// pauseLengths are the choices of the pause form: a duration, and its text.
+var pauseLengths = []figure{{"", "until resumed"}, {"5m", "5 minutes"}, {"30m", "30 minutes"}, {"2h", "2 hours"}, {"24h", "24 hours"}}
 
-func readLimitInput(r *http.Request) limitInput {
-	field := func(name string) string { return strings.TrimSpace(r.PostFormValue(name)) }
-	amounts := limitinput.Amounts{Concurrency: field("concurrency"), Rate: field("rate"), Burst: field("burst")}
-	return limitInput{field("effect"), field("by"), field("header"), r.PostFormValue("key"), amounts}
-}
-
-// limit parses the form. Package control validates the combination of the values.
-func (in limitInput) limit() (control.Limit, error) {
-	l := control.Limit{By: control.By(in.By), Key: in.Key}
-	if (in.By == "header") != (in.Header != "") {
-		return l, errors.New("a limit for each value of a header needs a header name, and other limits take none")
-	}
-	if in.By == "header" {
-		l.By = control.ByHeader(in.Header)
-	}
-	l, err := in.Parse(l)
-	if err != nil {
-		return l, fmt.Errorf("the limit was not set: %w", err)
-	}
-	return l, in.checkEffect(l)
-}
-
-// checkEffect returns an error if the parsed limit would not have the effect that the operator chose.
-func (in limitInput) checkEffect(l control.Limit) error {
-	switch in.Effect {
-	case "", "limit":
-		if isExemption(l) {
-			return errors.New("the limit was not set: enter a concurrency, a rate or both, or choose to exempt one value")
-		}
-	case "exempt":
-		if l.Key == "" {
-			return errors.New("nothing was changed: an exemption needs the value to exempt; to lift a general limit, remove it")
-		}
-		if !isExemption(l) || l.Burst > 0 {
-			return errors.New("nothing was changed: an exemption has no concurrency, rate or burst; clear them, or choose to limit")
-		}
-	default:
-		return fmt.Errorf("unknown effect %q: use limit or exempt", cut(in.Effect, excerptSize))
-	}
-	return nil
+// namesLimit reports whether l is the limit of the address.
+func (a address) namesLimit(l control.Limit) bool {
+	return a.Limit && string(l.By) == a.By && l.Key == a.Key
 }
 
 // showControl shows one queue with the forms that change it. rejected is the reason why the
@@ -192,25 +161,21 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 		h.fail(w, r, cmp.Or(rejected, err))
 		return
 	}
-	view := struct {
-		frame
-		At    address
-		Queue limitedQueue
-		Input limitInput
-		Err   error
-	}{frame: h.frame("Pause and limits", r), At: at, Err: rejected}
+	view := controlPage{frame: h.frame("Pause and limits", r), At: at, Err: rejected, PauseLengths: pauseLengths}
 	view.Queue = h.sees.newLimitedQueue(shared, at.Name, skip, limitsShown, view.MayChange)
-	if rejected != nil {
+	if i := slices.IndexFunc(shared.Limits, at.namesLimit); i >= 0 {
+		view.Edited = &limitRow{Limit: shared.Limits[i], Address: at.String()}
+		view.Input = inputOf(shared.Limits[i])
+	}
+	switch r.PostFormValue("do") { // a rejected form keeps its input
+	case "set limit":
 		view.Input = readLimitInput(r)
-		h.render(w, statusOf(rejected), "control", view)
-		return
+		view.AsksSpaces = errors.Is(rejected, errOuterSpaces)
+	case "pause":
+		view.PauseFor = r.PostFormValue("for")
+		view.PauseUntil = r.PostFormValue("until")
 	}
-	for _, l := range shared.Limits {
-		if at.Limit && string(l.By) == at.By && l.Key == at.Key {
-			view.Input = inputOf(l)
-		}
-	}
-	h.render(w, http.StatusOK, "control", view)
+	h.render(w, statusOf(rejected), "control", view)
 }
 
 // changeControl applies a form of showControl.
@@ -224,14 +189,13 @@ func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at addre
 		err = h.pauseShared(r, at.Queue, do)
 	case do == "set limit":
 		in := readLimitInput(r)
-		err = h.setLimit(ctx, at.Queue, in)
+		err = h.setLimit(ctx, at, in)
 		if err == nil && in.Key != "" && h.hasPagesOfLimits(ctx, at.Queue) {
 			next.Name = in.Key
 			next.After = ""
 		}
 	case do == "remove limit" && at.Limit:
-		err = h.control().RemoveLimit(ctx, control.Exactly(at.Queue), control.By(at.By), at.Key)
-		err = h.logChange(ctx, err, "limit removed from web UI", "queue", at.Queue, "by", at.By, "key", at.Key)
+		err = h.removeLimit(ctx, at)
 	default:
 		err = unknownAction(do)
 	}
@@ -242,35 +206,8 @@ func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at addre
 	redirect(w, next.String())
 }
 
-func (h *handler) setLimit(ctx context.Context, queue string, in limitInput) error {
-	l, err := in.limit()
-	if err != nil {
-		return inputError{err}
-	}
-	if l.Key != "" && !h.sees.limitKeys(l.By) { // its use would show whether the key exists
-		return h.sees.deny("a limit for one value")
-	}
-	if err := h.checkLosses(ctx, queue, in, l); err != nil {
-		return err
-	}
-	err = h.control().SetLimit(ctx, control.Exactly(queue), l)
-	if _, invalid := errors.AsType[*settle.ConfigError](err); invalid {
-		return inputError{fmt.Errorf("the limit was not set: %w", err)}
-	}
-	return h.logChange(ctx, err, "limit set from web UI", "queue", queue, "by", string(l.By), "key", l.Key,
-		"concurrency", l.Concurrency, "rate", l.Rate, "burst", l.Burst)
-}
-
-// checkLosses rejects l if an empty field of its form would lift a part of the limit that applies now.
-func (h *handler) checkLosses(ctx context.Context, queue string, in limitInput, l control.Limit) error {
-	shared, err := h.control().Queue(ctx, control.Exactly(queue))
-	losses, replaced := in.Losses(l, shared.Limits)
-	if err != nil || len(losses) == 0 || in.Effect == "exempt" {
-		return err
-	}
-	var fixes []string
-	for _, lost := range losses {
-		fixes = append(fixes, fmt.Sprintf("enter the %s %s to keep it, or none to lift it", lost.Name, lost.Value))
-	}
-	return inputError{fmt.Errorf("the limit was not set: an empty field has a value in the limit that applies now (%s); %s", replaced, strings.Join(fixes, "; "))}
+// removeLimit removes the limit of the address.
+func (h *handler) removeLimit(ctx context.Context, at address) error {
+	err := h.control().RemoveLimit(ctx, control.Exactly(at.Queue), control.By(at.By), at.Key)
+	return h.logChange(ctx, err, "limit removed from web UI", "queue", at.Queue, "by", at.By, "key", at.Key)
 }
