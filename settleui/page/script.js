@@ -35,18 +35,43 @@ function keepSelection(old, fresh) {
   }
 }
 
+// effectOf describes what a control does, so that equal controls of different rows stay apart.
+function effectOf(control) {
+  const form = control.closest("form");
+  const entry = ["scheduler", "entry"].map((name) => form?.elements[name]?.value);
+  const opens = control.matches("summary") && control.parentElement.querySelector("button")?.value;
+  return JSON.stringify([control.tagName, control.name, control.value, control.getAttribute("href"), form?.getAttribute("action"), entry, opens]);
+}
+
+// objectOf returns the names of the row and the sections that contain an element.
+function objectOf(element) {
+  const part = element.parentElement?.closest("tr, section, article");
+  return part ? objectOf(part) + "/" + part.querySelector("th, td.id, h2, h3")?.firstChild?.textContent : "";
+}
+
+// successor returns what takes the focus in a fresh part of the page: the same control of the same object.
+// If that is gone, it is a link of the object or the whole part, so that a key press changes nothing else.
+function successor(focused, old, fresh) {
+  const sameEffect = (root) => focusable(root).filter((other) => effectOf(other) === effectOf(focused));
+  const object = objectOf(focused);
+  const sameObject = (other) => objectOf(other) === object;
+  const [before, after] = [sameEffect(old), sameEffect(fresh)];
+  if (before.length === 1 && after.length === 1) return after[0];
+  const links = object ? [...fresh.querySelectorAll("a")] : [];
+  return after.filter(sameObject)[before.filter(sameObject).indexOf(focused)] ?? links.find(sameObject) ?? fresh;
+}
+
 // replace swaps in a fresh part of the page. It keeps the selection, the focus, the scroll position
 // and any open confirmation.
 function replace(old, fresh) {
   if (old.isEqualNode(fresh) || old.querySelector("details[open]")) return;
   const [focused, x, y] = [document.activeElement, scrollX, scrollY];
-  const at = focusable(old).indexOf(focused);
   keepSelection(old, fresh);
+  const next = old.contains(focused) ? successor(focused, old, fresh) : null;
+  if (next === fresh) fresh.tabIndex = -1;
   old.replaceWith(fresh);
   enableSelection(fresh);
   scrollTo(x, y);
-  if (at < 0) return;
-  const next = focused.name === "pick" ? boxes(fresh).find((box) => box.value === focused.value) : focusable(fresh)[at];
   next?.focus({ preventScroll: true });
 }
 

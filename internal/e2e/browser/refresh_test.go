@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 func TestJobList_RefreshKeepsSelectionAndScroll(t *testing.T) {
@@ -37,4 +38,33 @@ func TestJobList_RefreshKeepsSelectionAndScroll(t *testing.T) {
 
 	tab.run(`document.querySelector('button[value="cancel"]').click()`)
 	tab.awaitText("h1", "Cancel 1 scheduled job?")
+}
+
+func TestRefresh_KeepsTheFocusOnItsObject(t *testing.T) {
+	tab := newTab(t)
+	o := openJobService(t)
+	limit := func(key string) {
+		require.NoError(t, o.control.SetLimit(t.Context(), "jobs/emails", control.Limit{By: control.ByKey, Key: key, Concurrency: 1}))
+	}
+	focused := func() string {
+		return evaluate(tab, chromedp.Evaluate[string](`document.activeElement.tagName + " " + (document.activeElement.closest("tr")?.cells[0].textContent ?? "")`))
+	}
+	limit("globex")
+	limit("initech")
+	tab.do(chromedp.Navigate(o.url + "?view=limits"))
+	tab.run(`document.querySelector('form[action*="globex"] summary').focus()`)
+	limit("acme") // its row comes first
+	tab.awaitText("#limits", "acme")
+	assert.Equal(t, "SUMMARY key = globex", focused())
+
+	require.NoError(t, o.control.RemoveLimit(t.Context(), "jobs/emails", control.ByKey, "globex"))
+	limit("hooli") // it takes that place
+	tab.awaitText("#limits", "hooli")
+	assert.Equal(t, "DIV ", focused(), "no control of another row gets the focus")
+
+	tab.do(chromedp.Navigate(o.url))
+	tab.run(`document.querySelector('#queues form[action*="reports"] button').focus()`)
+	require.NoError(t, o.emails.WithQueue("invoices").Publish(t.Context(), settle.Message{}))
+	tab.awaitText("#queues", "invoices")
+	assert.Contains(t, focused(), "BUTTON jobs/reports")
 }
