@@ -22,8 +22,8 @@ const overviewMembers = 10
 type batchPage struct {
 	frame
 	batchRow
-	Stall              *batch.Stall
-	StalledJob         string // the address of Stall.Job, or empty
+	StalledJob         string    // the address of Stall.Job, or empty
+	Completions        []section // the completion jobs; one in a queue that is not shown has no address
 	States             []batchLink
 	Lists              []memberList
 	Back, Up, Children string
@@ -58,21 +58,26 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 		return a.String()
 	}
 	view := batchPage{
-		frame: h.frame("Batch", r), batchRow: batchRow{st, to(address{ID: st.ID})},
-		Back: to(address{}), Up: to(address{ID: st.Parent}), Children: to(address{Key: st.ID}),
+		frame: h.frame("Batch", r), Back: to(address{}), Up: to(address{ID: st.Parent}), Children: to(address{Key: st.ID}),
 	}
 	for _, state := range append([]batch.MemberState{""}, batch.MemberStates()...) {
 		name := string(state)
 		view.States = append(view.States, batchLink{title(cmp.Or(name, "summary")), to(address{ID: st.ID, State: name}), name == at.State})
 	}
 	queues, _, _ := h.queues(ctx) // a member of a queue that is not shown gets no link
-	if view.Stall, err = b.Stalled(ctx); err != nil {
+	if view.batchRow, err = h.newBatchRow(ctx, bs, st); err != nil {
 		return err
 	}
 	if s := view.Stall; s != nil {
-		s.Text = escapeBidi(s.Text)
-		s.Err = escapeBidi(h.sees.cause(s.Err))
 		view.StalledJob = memberAddress(memberQueue(bs, queues, s.Queue), s.Job)
+	}
+	completions, err := b.CompletionJobs(ctx)
+	if err != nil {
+		return err
+	}
+	for _, job := range completions {
+		text := cut(cmp.Or(job.Message.Type, "job")+" #"+job.ID, excerptSize)
+		view.Completions = append(view.Completions, section{Text: text, Address: memberAddress(memberQueue(bs, queues, job.Group), job.ID)})
 	}
 
 	lists := []batch.MemberQuery{{State: cmp.Or(batch.MemberState(at.State), batch.MemberFailed), After: at.After, Limit: listSize}}

@@ -22,6 +22,20 @@ const batchesShown = 25 // per page; each unfinished batch costs a count
 type batchRow struct {
 	batch.Status
 	Address string
+	Stall   *batch.Stall // nil unless it is stalled
+}
+
+// newBatchRow checks whether the batch is stalled. With an error, the row lacks only that.
+func (h *handler) newBatchRow(ctx context.Context, bs *batch.Batches, st batch.Status) (row batchRow, err error) {
+	row = batchRow{Status: st, Address: address{View: "batches", Queue: batchTable(bs), ID: st.ID}.String()}
+	if st.Finished.IsZero() {
+		row.Stall, err = bs.Batch(st.ID).Stalled(ctx)
+	}
+	if s := row.Stall; s != nil {
+		s.Text = escapeBidi(s.Text)
+		s.Err = escapeBidi(h.sees.cause(s.Err))
+	}
+	return row, err
 }
 
 // Ended returns the number of members that have ended.
@@ -107,6 +121,7 @@ func (h *handler) listBatches(w http.ResponseWriter, r *http.Request, bs *batch.
 		Tables, States []batchLink
 		Rows           []batchRow
 		Parent, Next   string
+		StallErr       error
 	}{frame: h.frame("Batches", r), Parent: cut(at.Key, excerptSize)}
 	for _, other := range h.options.Batches {
 		view.Tables = append(view.Tables, batchLink{batchTable(other), address{View: at.View, Queue: batchTable(other)}.String(), other == bs})
@@ -117,7 +132,9 @@ func (h *handler) listBatches(w http.ResponseWriter, r *http.Request, bs *batch.
 		view.States = append(view.States, batchLink{title(cmp.Or(list.State, "all")), list.String(), list.State == at.State})
 	}
 	for _, st := range page {
-		view.Rows = append(view.Rows, batchRow{st, address{View: at.View, Queue: list.Queue, ID: st.ID}.String()})
+		row, err := h.newBatchRow(r.Context(), bs, st)
+		view.Rows = append(view.Rows, row)
+		view.StallErr = cmp.Or(view.StallErr, err)
 	}
 	list.State = at.State
 	list.After = next

@@ -5,12 +5,15 @@ import (
 	"errors"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -97,5 +100,44 @@ func TestBatches_ClosedBatchWithoutPendingMembersNamesTheService(t *testing.T) {
 		assert.NotContains(t, v.open(address).text(), "rt.Add(batches)")
 		require.NoError(t, queue.Cancel(ctx, receipts[0].ID))
 		assert.Contains(t, v.open(address).text(), "rt.Add(batches)")
+	})
+}
+
+// newBatchDatabase is like newDatabase, but its table has batches.
+func newBatchDatabase(t *testing.T) (*database, []*batch.Batches) {
+	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	d := &database{DB: db, t: t, emails: db.Queue(sqlq.Jobs("jobs", "emails"))}
+	batches := batch.New(d.emails, batch.Options{})
+	require.NoError(t, errors.Join(d.emails.CreateTable(t.Context()), batches.CreateTable(t.Context())))
+	return d, []*batch.Batches{batches}
+}
+
+func TestBatches_MarkStallsUntilClosedAndLinkTheCompletionJob(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		d, batches := newBatchDatabase(t)
+		var newest *batch.Batch
+		for range 22 { // more than Batches.Stalled returns
+			var err error
+			newest, err = batches[0].Create(t.Context(), batch.OnFinish(storedReport, "import done", job.To("reports")))
+			require.NoError(t, err)
+		}
+		v := d.standalone(settleui.Options{Batches: batches})
+		assert.NotContains(t, v.open("?view=batches").text(), "stalled")
+		time.Sleep(time.Hour)
+		list := v.open("?view=batches")
+		assert.Equal(t, 22, strings.Count(list.text(), "open stalled"))
+
+		page := list.follow(newest.ID())
+		assert.Contains(t, page.text(), "makes no progress")
+		assert.NotContains(t, v.post(page.address, "do", "close").text(), "makes no progress")
+		assert.NotContains(t, v.open(list.address).text(), "closed stalled")
+		time.Sleep(time.Hour)
+		assert.Contains(t, v.open(list.address).text(), "closed stalled", "no process runs the service")
+
+		d.consume(nil, batches[0])
+		v.await(page.address, "Completion job report #1")
+		assert.Contains(t, v.open(page.address).follow("report #1").text(), "import done")
 	})
 }

@@ -219,8 +219,11 @@ func (b *Batch) CloseIn(ctx context.Context, tx engine.Execer) error {
 func (s *store) move(ctx context.Context, tx engine.Execer, id string, to State, from ...State) (State, error) {
 	// COALESCE keeps MySQL from locking a range of the index of states.
 	n, err := s.exec(ctx, tx, fmt.Sprintf("UPDATE %s SET state = '%s' WHERE id = :id AND %s", s.batches, to, in("COALESCE(state, '')", from...)), schema.Args{"id": id})
-	if err != nil || n > 0 {
+	switch {
+	case err != nil:
 		return to, err
+	case n > 0: // the service needs a moment to finish the batch, which is no stall
+		return to, s.addMark(ctx, tx, id, schema.NewID())
 	}
 	return s.state(ctx, tx, id)
 }

@@ -182,3 +182,23 @@ func TestCompletion_AddsTheNextStageToAnOpenParent(t *testing.T) {
 		f.finishes(flows["dead"], Failed, Counts{Total: 1, FailedChildren: 1}, "finish", "failure")
 	})
 }
+
+func TestCompletionJobs_ReturnsThoseThatStillExist(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fixture) {
+		b := f.create(OnFinish(done, "here"), OnSuccess(done, "there", job.To("other")), OnFailure(done, "never"))
+		require.NoError(t, errors.Join(b.Close(t.Context()), f.create(OnFinish(done, "of another batch")).Close(t.Context())))
+		bodies := func() (all []string) {
+			jobs, err := b.CompletionJobs(t.Context())
+			require.NoError(t, err)
+			for _, j := range jobs {
+				all = append(all, string(j.Message.Body))
+			}
+			return all
+		}
+		assert.Empty(t, bodies())
+		f.poll()
+		assert.ElementsMatch(t, []string{`"here"`, `"there"`}, bodies())
+		f.sql("DELETE FROM jobs WHERE queue = 'other'")
+		assert.Equal(t, []string{`"here"`}, bodies())
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -139,7 +140,7 @@ func (s *store) memberPage(ctx context.Context, id, deadTable string, q MemberQu
 		last, hasPrefix := strings.CutPrefix(q.After, prefix)
 		args["after"], err = s.layout.Column(schema.RoleID).ParseID(last)
 		if err != nil || !hasPrefix {
-			return nil, "", settle.Permanent(fmt.Errorf("invalid position %q; pass the next value of the previous page", q.After))
+			return nil, "", settle.Permanent(s.reject(settingname.After, fmt.Sprintf("invalid position %.40q", q.After), "pass the next value of the previous page"))
 		}
 		from += fmt.Sprintf(" AND %s > %s", rowID, s.layout.In(schema.RoleID, ":after"))
 	}

@@ -158,7 +158,7 @@ func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs [
 		return err
 	}
 	if jobs[0].Prepared == nil { // all jobs of a batch agree in Prepared and Rewritten
-		return s.jobs.PublishIn(ctx, tx, msgs...)
+		return s.insertCompletions(ctx, tx, st.ID, msgs)
 	}
 	if jobs[0].Rewritten {
 		return s.enqueuePrepared(ctx, tx, jobs, st)
@@ -182,7 +182,7 @@ func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs [
 	}
 	return orPrepared(s.through(ctx, s.db.Middleware, cloneMessages(msgs), restore, func(ctx context.Context, _ settle.Place, passed []settle.Message) error {
 		attempted = true
-		return s.jobs.PublishIn(database.WithoutMiddleware(ctx), tx, passed...)
+		return s.insertCompletions(database.WithoutMiddleware(ctx), tx, st.ID, passed)
 	}))
 }
 

@@ -45,7 +45,7 @@ type Stall struct {
 //
 //   - A member keeps failing, or waits for a retry.
 //   - A member is due, but its queue is idle or skips it.
-//   - No member is pending, but the batch is open or does not finish.
+//   - No member is pending, and the batch has stayed open, or has not finished since it was closed.
 //
 // Members that run, are scheduled, sleep or wait behind a moving backlog do not stall a batch. A stalled
 // child is returned without its parent.
@@ -193,7 +193,7 @@ func (c *stallCheck) examine(ctx context.Context, b *idleBatch) (*Stall, error) 
 }
 
 // isActive looks for the progress that the job table does not show: a member that was added and has
-// been deleted, a member in a dead-letter table, and a finished child.
+// been deleted, a change of the batch's state, a member in a dead-letter table, and a finished child.
 func (c *stallCheck) isActive(ctx context.Context, b *idleBatch) (bool, error) {
 	lastDead, err := c.lastInDeadTable(ctx, b)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -160,4 +161,19 @@ func TestIsFailing_NeedsLastingFailures(t *testing.T) {
 	} {
 		assert.Equal(t, c.want, isFailing(&Member{sqlq.Info{History: c.history}, c.status}, cutoff), name)
 	}
+}
+
+func TestStalled_CountsCloseAndCancelAsProgress(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fixture) {
+		closed, closedIn, cancelled := f.create(), f.create(), f.create()
+		f.age()
+		f.stalls(map[*Batch]string{closed: "still open", closedIn: "still open", cancelled: "still open"})
+		require.NoError(t, errors.Join(closed.Close(t.Context()), cancelled.Cancel(t.Context())))
+		require.NoError(t, f.db.Commit(t.Context(), func(tx engine.Execer) error { return closedIn.CloseIn(t.Context(), tx) }))
+		f.stalls(nil)
+
+		f.age()
+		require.NoError(t, closed.Close(t.Context()), "it changes nothing")
+		f.stalls(map[*Batch]string{closed: "not finished", closedIn: "not finished", cancelled: "not finished"})
+	})
 }
