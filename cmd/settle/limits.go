@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/limitinput"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -25,6 +26,7 @@ func (s *shell) limitsCommand() *cli.Command {
 	return s.command("limits", "show and change the concurrency and rate limits that all processes share", "", s.limitsList, nil,
 		s.command("list", "print pauses, limits and their current use", "[QUEUE]", s.limitsList, nil),
 		s.command("set", "add a limit, or replace the one with the same -by and -key", "QUEUE", s.limitsSet, limitFlags(
+			&cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation of a -key with outer spaces"},
 			&cli.StringFlag{Name: "concurrency", Usage: "run at most `N` handlers at the same time; none lifts this limit"},
 			&cli.StringFlag{Name: "rate", Usage: "start at most `N` messages per second, such as 0.5; none lifts this limit"},
 			&cli.StringFlag{Name: "burst", Usage: "with -rate: let `N` messages start together after an idle period; none sets the default"})),
@@ -79,6 +81,14 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 	l, amounts, err := newLimitOf(cmd)
 	if err != nil {
 		return err
+	}
+	if trimmed := search.Trim(l.Key); trimmed != l.Key {
+		s.note("-key %q has outer spaces, so its limit does not apply to %q", l.Key, trimmed)
+		if !s.dryRun {
+			if err := s.confirm("Set it anyway?"); err != nil {
+				return err
+			}
+		}
 	}
 	return s.withQueue(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		if err := lossError(amounts.Losses(l, q.Limits)); err != nil {

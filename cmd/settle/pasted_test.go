@@ -24,3 +24,18 @@ func TestFilters_FindOrExplainAPastedValue(t *testing.T) {
 	}
 	assert.NotContains(t, call(t, "body", "publish", "-id", "#1", "emails").errs, "must match too")
 }
+
+func TestLimitsSet_ConfirmsAKeyWithOuterSpaces(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	set := func(flags ...string) callResult {
+		return call(t, "", append(append([]string{"-url", s.url, "limits", "set", "-allow-unknown", "-by", "key", "-key", "acme ", "-rate", "5"}, flags...), "jobs/orders")...)
+	}
+	refused := set()
+	assert.Equal(t, exitUsage, refused.code)
+	assert.Contains(t, refused.errs, `-key "acme " has outer spaces`)
+	assert.Zero(t, set("-dry-run").code)
+	assert.NotContains(t, s.run("limits list").out, "acme")
+	assert.Zero(t, set("-yes").code)
+	assert.Contains(t, s.run("limits list").out, "'acme '")
+}
