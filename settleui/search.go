@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,25 +28,32 @@ type searchPage struct {
 	States     []sqlq.JobState
 	Searched   bool
 	HasBrokers bool
-	Lists      []matches
+	Lists      []matches // those with rows
 	Errs       []error
+
+	Next    string // the address that continues a search that stopped early
+	Scanned int    // rows, on this page
 
 	ByMessageID    string    // the address that continues a search which has only looked up a row id
 	MissingIndexes []string  // of the lists, without repeats
 	Similar        []section // other arguments to try; empty if a job matches
+	Pasted         []figure  // the filters that matched nothing until they were trimmed
+	status         int
 }
 
 // matches is the result for one state of one queue.
 type matches struct {
 	table
-	Label, State  string
-	Address       string // of the list with the same filters
-	More, Stopped bool
-	Scanned       int
-	Next          string // the address that continues a search that stopped
-	missingIndex  string
-	similarPaths  []string
-	Err           error
+	Label, State string
+	Address      string // of the list with the same filters
+	More         bool
+
+	stopped      bool
+	next         string // with stopped, the cursor that continues the list
+	scanned      int
+	missingIndex string
+	similarPaths []string
+	err          error
 }
 
 // hasTables reports whether any queue is known to be searchable.
@@ -67,25 +75,43 @@ func (h *handler) showSearch(w http.ResponseWriter, r *http.Request, at address)
 		h.fail(w, r, err)
 		return
 	}
-	view.Searched = at.State != "" || len(at.list().filters()) > 0
-	if view.Searched && !h.searchRowID(r.Context(), &view, states) {
-		h.search(r.Context(), &view, states)
+	from, err := parseSearchCursor(at.After)
+	if err != nil {
+		h.fail(w, r, err)
+		return
 	}
-	h.render(w, http.StatusOK, "search", view)
+	view.Searched = at.State != "" || len(at.list().filters()) > 0
+	trimmed := view
+	trimmed.At = at.trimmed()
+	trimmed.Pasted = at.Pasted()
+	if view.Searched {
+		h.search(r.Context(), &view, states, from)
+	}
+	foundNothing := len(view.Lists)+len(view.Errs) == 0 && view.Next == "" && at.After == ""
+	if foundNothing && len(trimmed.Pasted) > 0 && len(trimmed.At.filters()) == len(at.filters()) {
+		view = trimmed
+		h.search(r.Context(), &view, states, from)
+	}
+	h.render(w, cmp.Or(view.status, http.StatusOK), "search", view)
 }
 
-// search fills in the lists that have matches, or that were not searched to their end.
-func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.JobState) {
-	var queues []queue
+// search fills in one page of results.
+func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.JobState, from searchCursor) {
+	if h.searchRowID(ctx, view, states) {
+		return
+	}
+	var first, queues []queue
 	byID := view.At.ID != "" && view.At.Queue == ""
 	if byID { // a slow look-up must leave the lists their time
-		queues, view.omissions, view.Errs = h.queuesWithID(ctx, newIDLookup(view.At.ID))
+		first, queues, view.omissions, view.Errs = h.queuesWithID(ctx, newIDLookup(view.At.ID))
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
 	if !byID {
 		queues, view.omissions, view.Errs = h.queues(ctx)
 	}
+	slices.SortFunc(queues, func(a, b queue) int { return cmp.Compare(a.Key, b.Key) })
+	queues = append(first, queues...)
 	if name := view.At.Queue; name != "" {
 		queues = slices.DeleteFunc(queues, func(q queue) bool { return q.Label != name })
 		if len(queues) == 0 {
@@ -93,41 +119,79 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 		}
 	}
 	view.HasBrokers = slices.ContainsFunc(queues, queue.IsBroker)
+	queues = slices.DeleteFunc(queues, func(q queue) bool { return q.jobs == nil })
+	lists, next := h.searchLists(ctx, view.At, queues, states, from)
+	view.add(lists)
+	if !next.isEnd() {
+		rest := view.At
+		rest.After = next.String()
+		view.Next = rest.String()
+	}
+}
+
+// searchLists searches the lists that the cursor has left, and returns the cursor of the next page. It
+// begins no further queue once its time is up or that cursor is full.
+func (h *handler) searchLists(ctx context.Context, search address, queues []queue, states []sqlq.JobState, from searchCursor) ([]matches, searchCursor) {
 	limits := h.attemptLimits(ctx)
-	view.Lists = make([]matches, len(queues)*len(states))
+	lists := make([]matches, len(queues)*len(states))
+	var mu sync.Mutex // guards next
+	var next searchCursor
 	slots := make(chan struct{}, parallelCounts)
 	var asking sync.WaitGroup
 	for i, q := range queues {
-		if q.jobs == nil {
-			continue
+		mu.Lock()
+		begins := from.hasNotBegun(q)
+		if begins && (ctx.Err() != nil || next.isFull()) {
+			begins = false
+			next.postpone(q)
 		}
+		mu.Unlock()
 		for j, state := range states {
-			at := view.At.list()
+			at := search.list()
 			at.Source = q.Key
 			at.State = string(state)
-			if view.At.Queue != "" && view.At.State != "" && view.At.After != afterRowID {
-				at.After = view.At.After
+			var resumes bool
+			if at.After, resumes = from.Stopped[listKey(at)]; !begins && !resumes {
+				continue
 			}
 			slots <- struct{}{}
 			asking.Go(func() {
 				defer func() { <-slots }()
-				view.Lists[i*len(states)+j] = h.findMatches(ctx, q, at, matchesShown, limits)
+				m := h.findMatches(ctx, q, at, matchesShown, limits)
+				lists[i*len(states)+j] = m
+				if m.stopped {
+					mu.Lock()
+					defer mu.Unlock()
+					next.stop(at, m.next)
+				}
 			})
 		}
 	}
 	asking.Wait()
-	if !slices.ContainsFunc(view.Lists, func(m matches) bool { return len(m.Rows) > 0 }) {
-		var paths []string
-		for _, m := range view.Lists {
-			paths = search.MergePaths(paths, m.similarPaths)
+	return lists, next
+}
+
+// add adds the hits, errors and hints of the lists to the page.
+func (p *searchPage) add(lists []matches) {
+	var paths []string
+	for _, m := range lists {
+		p.Scanned += m.scanned
+		paths = search.MergePaths(paths, m.similarPaths)
+		if len(m.Rows) > 0 {
+			p.Lists = append(p.Lists, m)
 		}
-		view.Similar = view.At.similar(paths)
+		if m.err != nil {
+			p.Errs = append(p.Errs, fmt.Errorf("%s, %s: %w", m.Label, m.State, m.err))
+		}
+		if statusOf(m.err) == http.StatusBadRequest {
+			p.status = http.StatusBadRequest
+		}
+		if m.missingIndex != "" && !slices.Contains(p.MissingIndexes, m.missingIndex) {
+			p.MissingIndexes = append(p.MissingIndexes, m.missingIndex)
+		}
 	}
-	view.Lists = slices.DeleteFunc(view.Lists, func(m matches) bool { return len(m.Rows) == 0 && !m.Stopped && m.Err == nil })
-	for _, m := range view.Lists {
-		if m.missingIndex != "" && !slices.Contains(view.MissingIndexes, m.missingIndex) {
-			view.MissingIndexes = append(view.MissingIndexes, m.missingIndex)
-		}
+	if len(p.Lists) == 0 {
+		p.Similar = p.At.similar(paths)
 	}
 }
 
@@ -141,15 +205,15 @@ func (h *handler) findMatches(ctx context.Context, q queue, at address, n int, l
 	switch {
 	case errors.Is(err, errors.ErrUnsupported): // the table does not record this state
 	case err != nil && ctx.Err() != nil:
-		m.Stopped = true
-		m.Next = continuation(q, at, at.After)
+		m.stopped = true
+		m.next = at.After
 	case err != nil:
-		m.Err = err
+		m.err = err
 	default:
-		m.Stopped = page.Stopped
+		m.stopped = page.Stopped
 		m.More = page.Next != ""
-		m.Scanned = page.Scanned
-		m.Next = continuation(q, at, page.Next)
+		m.scanned = page.Scanned
+		m.next = page.Next
 		m.missingIndex = page.MissingIndex
 		m.similarPaths = page.SimilarPaths
 	}
@@ -169,16 +233,4 @@ func (a address) similar(paths []string) (links []section) {
 		links = append(links, section{Text: a.Argument, Address: a.String()})
 	}
 	return links
-}
-
-// continuation returns the address that searches the list at from a cursor of [sqlq.Browser.Jobs]. The list
-// of dead letters has other cursors, so their search continues on the search page.
-func continuation(q queue, at address, after string) string {
-	at.After = after
-	if at.isDead() {
-		at.Source = ""
-		at.View = "search"
-		at.Queue = q.Label
-	}
-	return at.String()
 }

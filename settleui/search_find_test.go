@@ -91,11 +91,14 @@ func TestSearch_ThatStoppedSaysHowFarAndContinues(t *testing.T) {
 		}
 		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{stoppingTable{d.emails}}})
 		const index = "without a scan: CREATE INDEX <name>"
-		for _, address := range []string{"?view=search&key=ann", d.at("state", "ready", "key", "ann")} {
+		for _, address := range []string{"?view=search&key=ann&state=ready", d.at("state", "ready", "key", "ann")} {
 			text := v.open(address).text()
 			assert.Contains(t, text, "The search stopped early, after 4,711 rows")
 			assert.Equal(t, 1, strings.Count(text, index), address)
 		}
+		whole := v.open("?view=search&key=ann")
+		assert.Equal(t, 1, strings.Count(whole.text(), index))
+		assert.Regexp(t, "ready .* newer .* dead .* older", whole.follow("Continue the search").text())
 		for state, bodies := range map[string][2]string{"ready": {"older", "newer"}, "dead": {"newer", "older"}} {
 			first := v.open("?view=search&key=ann&state=" + state)
 			assert.Contains(t, first.text(), bodies[0], state)

@@ -94,9 +94,9 @@ func (r idResult) has(q queue) bool {
 	return slices.ContainsFunc(r.queues, func(found sqlq.TableQueue) bool { return isOwn(found.Name) || isOwn(found.DeadLetter) })
 }
 
-// queuesWithID is like [handler.queues], without the queues that are known to lack a job. Those that are
-// known to have it come first.
-func (h *handler) queuesWithID(ctx context.Context, lookup *idLookup) (all []queue, omitted omissions, errs []error) {
+// queuesWithID is like [handler.queues], without the queues that are known to lack a job. It returns those
+// that are known to have the job apart from the others.
+func (h *handler) queuesWithID(ctx context.Context, lookup *idLookup) (known, unknown []queue, omitted omissions, errs []error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
 	candidates, omitted, errs := h.queuesOf(ctx, func(table sqlq.Browser) ([]sqlq.TableQueue, error) {
@@ -105,16 +105,15 @@ func (h *handler) queuesWithID(ctx context.Context, lookup *idLookup) (all []que
 		}
 		return table.Queues(ctx)
 	})
-	var unknown []queue
 	for _, q := range candidates {
 		switch result := lookup.in(ctx, q.jobs); {
 		case result.has(q):
-			all = append(all, q)
+			known = append(known, q)
 		case !result.whole || strings.HasPrefix(q.deadLetter, "table:"):
 			unknown = append(unknown, q)
 		}
 	}
-	return append(all, unknown...), omitted, errs
+	return known, unknown, omitted, errs
 }
 
 // searchRowID fills in the jobs whose row id is searched for, if a search for message IDs would delay them. It
@@ -125,14 +124,14 @@ func (h *handler) searchRowID(ctx context.Context, view *searchPage, states []sq
 	}
 	lookup := newIDLookup(view.At.ID)
 	lookup.rowsOnly = true
-	queues, omitted, errs := h.queuesWithID(ctx, lookup)
+	known, unknown, omitted, errs := h.queuesWithID(ctx, lookup)
 	if !lookup.isSlow {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	limits := h.attemptLimits(ctx)
-	for _, q := range queues {
+	for _, q := range append(known, unknown...) {
 		if q.jobs == nil || view.At.Queue != "" && q.Label != view.At.Queue {
 			continue
 		}

@@ -61,7 +61,7 @@ func TestSearch_SaysWhatItCouldNotRead(t *testing.T) {
 		d.publish(1, settle.Message{})
 		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{slowTable{d.emails}}})
 		text := v.open("?view=search&text=a").text()
-		assert.Contains(t, text, "ready Show all matches The search stopped early")
+		assert.Contains(t, text, "The search stopped early")
 		assert.Contains(t, text, "permission denied")
 		assert.NotContains(t, text, "No job matches")
 		assert.Contains(t, v.open(d.at("view", "causes")).text(), "Only the first 0 jobs")
