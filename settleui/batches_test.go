@@ -133,8 +133,6 @@ func TestBatches_MarkStallsUntilClosedAndLinkTheCompletionJob(t *testing.T) {
 		assert.Contains(t, page.text(), "makes no progress")
 		assert.NotContains(t, v.post(page.address, "do", "close").text(), "makes no progress")
 		assert.NotContains(t, v.open(list.address).text(), "closed stalled")
-		time.Sleep(time.Hour)
-		assert.Contains(t, v.open(list.address).text(), "closed stalled", "no process runs the service")
 
 		d.consume(nil, batches[0])
 		v.await(page.address, "Completion job report #1")

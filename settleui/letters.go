@@ -76,6 +76,8 @@ func (a address) withoutCause() address {
 	return to
 }
 
+var errLetterPosition = inputError{errors.New("the position of this page is invalid, or its dead letter has been redriven or deleted; start at the first page")}
+
 // load reads one page of dead letters and groups them. After listTimeout it shows those it has read.
 func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
@@ -116,6 +118,9 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	if errors.Is(err, context.DeadlineExceeded) && last != "" {
 		more = true
 		err = nil
+	}
+	if errors.Is(err, deadletter.ErrNotFound) {
+		return errLetterPosition
 	}
 	if err != nil {
 		return err

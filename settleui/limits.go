@@ -195,7 +195,10 @@ func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at addre
 			next.After = ""
 		}
 	case do == "remove limit" && at.Limit:
-		err = h.removeLimit(ctx, at)
+		if err = h.removeLimit(ctx, at); errors.Is(err, control.ErrNoLimit) {
+			h.showDone(w, r, http.StatusGone, alreadyDone{Text: "This limit had already been removed.", Back: next.String()})
+			return
+		}
 	default:
 		err = unknownAction(do)
 	}

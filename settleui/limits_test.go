@@ -97,7 +97,9 @@ func TestLimits_AreChangedAndShowTheirUse(t *testing.T) {
 		assert.Contains(t, edit.html, `name="rate" value="50.5"`)
 		v.post(edit.address, "do", "remove limit")
 		assert.Equal(t, []control.Limit{general}, limits())
-		assert.Equal(t, http.StatusNotFound, v.post(edit.address, "do", "remove limit").code)
+		again := v.post(edit.address, "do", "remove limit")
+		assert.Equal(t, http.StatusGone, again.code)
+		assert.Contains(t, again.text(), "already been removed")
 		for _, want := range []string{`msg="limit set from web UI" queue=jobs/emails by=header:tenant key=big concurrency=1 rate=50.5`, `msg="limit removed from web UI"`} {
 			assert.Contains(t, d.log.String(), want)
 		}

@@ -139,7 +139,7 @@ func TestSchedules_EnqueueOneJobForEachPage(t *testing.T) {
 		for runs := 1; runs <= 3; runs++ {
 			page := d.standalone(o).open("?view=schedules")
 			d.exec("CREATE TRIGGER full BEFORE INSERT ON jobs BEGIN SELECT RAISE(ABORT, 'full'); END")
-			assert.Equal(t, http.StatusBadGateway, page.submit().code)
+			assert.Equal(t, http.StatusConflict, page.submit().code)
 			d.exec("DROP TRIGGER full")
 
 			assert.Contains(t, page.submit().text(), "A job of “Digest” was enqueued")

@@ -1,15 +1,15 @@
 package settleui
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
-	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
@@ -40,8 +40,12 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request) {
 	header.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers would hide the origin of a POST
 	header.Set("Cache-Control", "no-store")
 	at := readAddress(r.URL.Query())
-	if err := cmp.Or(h.sees.check(at), at.checkFilters()); err != nil {
+	if err := h.sees.check(at); err != nil {
 		h.fail(w, r, err)
+		return
+	}
+	if err := at.checkFilters(); err != nil {
+		h.rejectFilters(w, r, at, err)
 		return
 	}
 	switch r.Method {
@@ -233,17 +237,22 @@ func (e inputError) Unwrap() error { return e.error }
 
 // statusOf returns the HTTP status of a page that shows err.
 func statusOf(err error) int {
+	config, isConfig := errors.AsType[*settle.ConfigError](err)
 	switch _, input := errors.AsType[inputError](err); {
 	case err == nil:
 		return http.StatusOK
-	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit), errors.Is(err, schedule.ErrNoEntry), errors.Is(err, batch.ErrNotFound):
+	case errors.Is(err, errNoQueue), errors.Is(err, schedule.ErrNoEntry), errors.Is(err, batch.ErrNotFound):
 		return http.StatusNotFound
 	case errors.Is(err, errHidden):
 		return http.StatusForbidden
 	case errors.As(err, new(lossError)):
 		return http.StatusConflict
-	case input, errors.Is(err, errors.ErrUnsupported):
+	case input, errors.Is(err, errors.ErrUnsupported), isConfig && config.Setting == settingname.After:
 		return http.StatusBadRequest
+	case isConfig && config.Err == nil: // a setting of this process, such as the zone of a schedule
+		return http.StatusInternalServerError
+	case !isConfig && settle.IsPermanent(err): // what is stored rules out the change
+		return http.StatusConflict
 	}
 	return http.StatusBadGateway
 }

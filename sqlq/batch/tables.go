@@ -20,7 +20,8 @@ import (
 //
 // An unfinished batch also has a guard: a part with an empty queue and key. A transaction that adds
 // members holds a shared lock on the guard, and the transaction that finishes the batch deletes it.
-// Closing and cancelling change only the batch's own row, so they wait for neither.
+// Closing and cancelling change only the batch's own row, so they wait for neither. They also
+// insert a mark; see marks.go.
 
 // sideTable is one of the tables with the statement that creates it.
 type sideTable struct {

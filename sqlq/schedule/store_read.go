@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -45,7 +46,7 @@ func (s *Store) List(ctx context.Context, prefix, after string, limit int) (page
 	err = s.read(ctx, "listing schedules", func(ctx context.Context, t *storeTable, ex driver.Execer) error {
 		switch {
 		case !isStoredName(after):
-			return settle.Permanent(fmt.Errorf("invalid position %.40q; pass the next of the previous page", after))
+			return settle.Permanent(t.Reject(settingname.After, fmt.Sprintf("invalid position %.40q", after), "pass the next of the previous page"))
 		case !isStoredName(prefix):
 			return nil // no name begins with it
 		}
