@@ -53,7 +53,11 @@ func (p *Plan) findRows(ctx context.Context) error {
 	if err := p.keepWithin(); err != nil {
 		return err
 	}
-	for _, part := range p.parts {
+	for i, part := range p.parts {
+		if p.More { // the form must name each row
+			part.IDs = part.IDs[:min(len(part.IDs), maxIDs-p.Count)]
+			p.parts[i] = part
+		}
 		p.Count += len(part.IDs)
 		if s.Table != nil {
 			p.Queues = addShare(p.Queues, s.Table.NameOf(part.Queue, part.Group), len(part.IDs))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -268,4 +269,43 @@ func TestApply_EarlyEndCountsNoIDAsMissing(t *testing.T) {
 
 	sel.DeadLetters = s.queue.DeadLetters("a.dead")
 	assert.Equal(t, action.Result{Total: 4, Done: 2, Missing: 2}, s.apply(s.plan(sel, action.Redrive, nil)))
+}
+
+// slowSelection ends its context when it is asked for all scheduled jobs.
+type slowSelection struct {
+	sqlq.Browser
+	expire func()
+}
+
+func (q slowSelection) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, error) {
+	if f.State != sqlq.JobScheduled {
+		return q.Browser.SelectJobs(ctx, f)
+	}
+	q.expire()
+	return nil, ctx.Err()
+}
+
+// expiring is a context whose deadline passes on request.
+type expiring struct {
+	context.Context
+	hasExpired atomic.Bool
+}
+
+func (c *expiring) Err() error {
+	if c.hasExpired.Load() {
+		return context.DeadlineExceeded
+	}
+	return c.Context.Err()
+}
+
+func TestPlan_FitsIntoAFormAfterADeadline(t *testing.T) {
+	s := newSite(t)
+	s.add(2*large, settle.Message{Delay: time.Hour})
+	sqltest.Exec(t, s.db, "UPDATE jobs SET attempt = 2 WHERE id % 2 = 0")
+	ctx := &expiring{Context: t.Context()}
+	sel := action.Selection{Queue: slowSelection{s.queue, func() { ctx.hasExpired.Store(true) }}}
+	p, err := sel.Plan(ctx, action.Change{Kind: action.RunNow}, &action.Review{Portable: true})
+	require.NoError(t, err)
+	assert.True(t, p.More)
+	assert.Equal(t, []int{1000, 1000}, []int{p.Count, len(p.Bounds.IDs)})
 }
