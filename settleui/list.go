@@ -150,7 +150,7 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 	query := deadletter.Query{Filter: view.At.list().letterFilter(), After: view.At.After, Newest: true, Limit: listSize, Preview: previewSize}
 	page, err := deadletter.Search(ctx, dead, query, 0)
 	if errors.Is(err, deadletter.ErrNotFound) {
-		return "", inputError{errors.New("the previous page ended with a dead letter that has since been redriven or deleted; start at the first page")}
+		return "", errLetterPosition
 	}
 	for _, l := range page.Letters {
 		view.Rows = append(view.Rows, h.sees.letterRow(view.At, l))
