@@ -54,6 +54,8 @@ type App[Q Queue] struct {
 
 	queuesMu sync.Mutex // guards queues
 	queues   map[string]*consumed
+
+	enqueued enqueuedQueues
 }
 
 // New returns an app that keeps its jobs in db. It does no I/O: call [App.Migrate] to create the tables.

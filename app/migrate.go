@@ -46,6 +46,9 @@ func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
 		}},
 	}
 	err := retry.Do(ctx, func(ctx context.Context) error { return db.Migrate(ctx, sets...) })
+	if err == nil {
+		a.declareEnqueued(ctx)
+	}
 	if ctx.Err() == nil && isOutage(db, err) {
 		return fmt.Errorf("%w; the database was unavailable for %v: check its address, or raise Runtime.StartTimeout", err, timeout)
 	}

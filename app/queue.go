@@ -52,7 +52,9 @@ func QueueTx[Q Queue, Handler any](a *App[Q], name string, workers int,
 func (a *App[Q]) EnqueueOnly(name string) Q {
 	t := a.table
 	t.GroupValue = name
-	return a.db.Queue(t)
+	q := a.db.Queue(t)
+	a.noteEnqueued(name, q)
+	return q
 }
 
 // consumedQueue returns the named queue with the options that belong to its table.

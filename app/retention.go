@@ -116,7 +116,7 @@ func (a *App[Q]) warnOfMissingRetention(sub *settle.Subscription) {
 	if !inTable {
 		return
 	}
-	q := a.EnqueueOnly(name)
+	q := a.consumedQueue(name, nil)
 	isRetention := func(s settle.Status) bool { return s.Source == symptom.RetentionName(q.Name()) }
 	if a.hasQueue(name) || q.Place() != place || slices.ContainsFunc(a.Runtime.Services(), isRetention) {
 		return

@@ -51,7 +51,7 @@ func (o observer) factOf(r *modelRow) fact {
 		return noFact
 	case r.marked:
 		return isDeadLetter
-	case strings.HasSuffix(g.name, ".dead"):
+	case strings.HasSuffix(g.name, ".dead"), o.table.moves && slices.ContainsFunc(o.groups, o.consumes):
 		return noFact
 	}
 	return isJob

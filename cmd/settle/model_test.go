@@ -163,13 +163,16 @@ func (o observer) checkAction(a modelAction, c choice) {
 func (o observer) checkChanged(what string, a modelAction, c choice, changed []string) {
 	for id, r := range o.rows {
 		may := o.changes(r, c.state)
-		// A row in flight is not deleted or redriven, and in a FIFO table its cancellation is a new row.
-		must := may && (r.state != sqlq.JobRunning || c.state != sqlq.JobDead && !o.table.FIFO)
+		must := may
 		switch {
 		case c.group != nil && c.state == sqlq.JobDead: // the operator has named it
 			may, must = r.group != c.group && (!r.group.isQueue || !o.consumes(r.group)), false
 		case c.group != nil:
 			may, must = r.group == c.group, false
+		case c.state == sqlq.JobDead && (r.state == sqlq.JobRunning || r.state == sqlq.JobRetrying && o.table.FIFO): // it is leased
+			must = false
+		case r.state == sqlq.JobRunning && o.table.FIFO: // its cancellation is a new row
+			must = false
 		case a.ask == redriving.ask: // the rows do not record their queue
 			must = must && len(o.ownersOf(r.group)) == 1
 		case a.ask == "run":

@@ -39,6 +39,7 @@ func modelTables() []modelTable {
 	return []modelTable{
 		{Table: fifo},
 		{Table: sqlq.Jobs("with_record", "any")},
+		{Table: sqlq.Jobs("with_event", "any"), moves: true},
 		{Table: sqlq.Standard("without_record", "any")},
 		{Table: sqlq.Standard("with_archive", "any"), moves: true},
 		{Table: body, flags: []string{"-column", "Payload=body"}},
@@ -218,7 +219,9 @@ func (w *world) service(consumes func(*modelGroup) bool) *settle.Runtime {
 		}
 		table := w.table.Table
 		table.GroupValue = g.name
-		if w.table.moves {
+		if w.table.moves && table.FinalState != "" { // the job record allows no custom ack
+			table.Events = map[string][]string{"sent": {fmt.Sprintf("UPDATE %s SET queue = 'sent', locked_until = NULL WHERE id = :id", table.Name)}}
+		} else if w.table.moves {
 			table.Statements.Ack = []string{fmt.Sprintf(
 				"UPDATE %s SET %s = 'sent', locked_until = NULL WHERE id = :id AND attempt = :attempt AND locked_until = :token", table.Name, table.Group)}
 		}

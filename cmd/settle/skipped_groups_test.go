@@ -212,3 +212,26 @@ func TestQueueFlag_NeedsNoNameInTheAppsTable(t *testing.T) {
 		}
 	})
 }
+
+func TestQueueFlag_NeedsNoNameInAnAppsTableWithoutTheRecord(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		a := app.New(engineDB{s.db.Database()}, app.Config{Table: sqlq.Standard("plain", ""), Logger: slog.New(slog.DiscardHandler)})
+		early := a.EnqueueOnly("purge_dead")
+		require.NoError(t, a.Migrate(t.Context()))
+		s.enqueue(early, 1, settle.Message{})
+		const cancel = "-table plain jobs cancel -dry-run -all -queue *"
+		assert.Equal(t, callResult{out: "dry run: 1 job would be cancelled\n", errs: "queue \"purge_dead\": 1 job\n"}, s.run(cancel))
+
+		s.enqueue(a.EnqueueOnly("late"), 1, settle.Message{})
+		s.enqueue(a.Queue("consumed", 1), 1, settle.Message{Delay: time.Hour})
+		s.runUntil(a, "settle_control WHERE parent = 'declared' OR parent = 'queues'", 3)
+		s.enqueue(early, 1, settle.Message{To: "sent"})
+		cancelled := s.run(cancel)
+		assert.Equal(t, "dry run: 3 jobs would be cancelled\n", cancelled.out)
+		assert.Contains(t, cancelled.errs, `group "sent" skipped`)
+
+		require.NoError(t, a.Control.Forget(t.Context(), "plain/late"))
+		assert.Contains(t, s.run(cancel).errs, `group "late" skipped`)
+	})
+}

@@ -50,7 +50,7 @@ func (g Groups) NeedsSurvey(name string) bool {
 type Entry struct {
 	// TableQueue has the group's name twice if Kind is KindDead.
 	sqlq.TableQueue
-	// Kind is that of the group, except that a dead-letter group with dead letters of its own is a queue.
+	// Kind is that of the group, except that an entry with a DeadLetter of its own is a queue.
 	Kind Kind
 	// Origin is the queue that the dead letters of KindDead came from. It is empty if that is unknown,
 	// or if several queues share the group.
@@ -79,7 +79,7 @@ func (g Groups) List(found []sqlq.TableQueue, surveyed []Group) List {
 	}
 	for _, q := range found {
 		dead, isGroup := groups[q.DeadLetter]
-		if !isGroup || dead.Kind == KindDead && g.Origin(dead.Name) == q.Name {
+		if !isGroup || dead.Kind == KindDead && g.Origin(dead.Name) == q.Name && !g.holdsNoJobs(q.Name) {
 			add(q.Name, q.DeadLetter)
 			continue
 		}
@@ -95,7 +95,8 @@ func (g Groups) List(found []sqlq.TableQueue, surveyed []Group) List {
 		}
 		e.DeadLetter = name
 		e.Origin = g.Origin(name)
-		if e.IsPaired = e.Origin != "" && entries[e.Origin].DeadLetter == ""; e.IsPaired {
+		e.IsPaired = e.Origin != "" && !g.holdsNoJobs(e.Origin) && cmp.Or(entries[e.Origin].DeadLetter, name) == name
+		if e.IsPaired {
 			add(e.Origin, name)
 		}
 		entries[name] = e

@@ -98,6 +98,16 @@ func TestScope_ChangesCompletedJobsOnlyWithAFact(t *testing.T) {
 	assert.False(t, covered(both, "*"))
 }
 
+func TestList_ShowsNoJobsInADefaultGroupWithoutAConsumer(t *testing.T) {
+	var g Groups
+	found := []sqlq.TableQueue{{Name: "reap", DeadLetter: "reap.dead"}, {Name: "reap.dead", DeadLetter: "reap.dead.dead"}}
+	assert.Equal(t, List{
+		{TableQueue: sqlq.TableQueue{Name: "reap", DeadLetter: "reap.dead"}},
+		{TableQueue: sqlq.TableQueue{Name: "reap.dead", DeadLetter: "reap.dead"}, Kind: KindDead, Origin: "reap", IsPaired: true},
+		{TableQueue: sqlq.TableQueue{Name: "reap.dead.dead", DeadLetter: "reap.dead.dead"}, Kind: KindDead, Origin: "reap.dead"},
+	}, g.List(found, []Group{g.Group("reap.dead", Unmarked), g.Group("reap.dead.dead", Unmarked)}))
+}
+
 func TestList_PairsADeadLetterGroupWithItsQueue(t *testing.T) {
 	g := recorded("billing", "app.dead", "orders", "orders.dead", "orders.dead", "orders.dead.dead")
 	g.HasRecord = true

@@ -29,19 +29,41 @@ func MovesRows(t sqlq.Table) bool {
 	return t.Group != "" && slices.ContainsFunc(slices.Concat(finishing...), setsGroup.MatchString)
 }
 
-// Registry reads the stored uses. control.Control embeds it, so that [UsesOf] can read them without adding
-// a method to the public API of Control.
-type Registry struct {
-	read func(context.Context) ([]Use, error)
+// Declared records that an app enqueues to a group of a table. The control table stores it as JSON.
+type Declared struct {
+	Schema string `json:"schema,omitempty"`
+	Table  string `json:"table"`
+	Group  string `json:"group"`
 }
 
-// NewRegistry returns a Registry that gets the stored uses from read.
-func NewRegistry(read func(context.Context) ([]Use, error)) Registry { return Registry{read} }
+// Registry has the records of groups in a control table. control.Control embeds it, so that the functions
+// below can reach them without adding methods to the public API of Control.
+type Registry struct{ store RegistryStore }
 
-func (r Registry) registry() Registry { return r }
+// RegistryStore reads and writes the records of a [Registry].
+type RegistryStore struct {
+	Uses     func(context.Context) ([]Use, error)
+	Declared func(context.Context) ([]Declared, error)
+	Declare  func(context.Context, []sqlq.Browser) error
+}
+
+// NewRegistry returns the Registry of a store.
+func NewRegistry(store RegistryStore) Registry { return Registry{store} }
+
+func (r Registry) registry() RegistryStore { return r.store }
+
+type control interface{ registry() RegistryStore }
 
 // UsesOf returns every [Use] in the table of a *control.Control. A consumer that has the default dead-letter
 // group and moves no finished rows has none.
-func UsesOf(ctx context.Context, control interface{ registry() Registry }) ([]Use, error) {
-	return control.registry().read(ctx)
+func UsesOf(ctx context.Context, c control) ([]Use, error) { return c.registry().Uses(ctx) }
+
+// DeclaredIn returns every [Declared] in the table of a *control.Control.
+func DeclaredIn(ctx context.Context, c control) ([]Declared, error) {
+	return c.registry().Declared(ctx)
+}
+
+// Declare records queues in the table of a *control.Control, and logs a failure.
+func Declare(ctx context.Context, c control, queues []sqlq.Browser) error {
+	return c.registry().Declare(ctx, queues)
 }

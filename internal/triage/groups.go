@@ -42,6 +42,7 @@ type Directory struct {
 	known    []control.Queue
 	recorded []control.Source
 	uses     []tablejobs.Use
+	declared []tablejobs.Declared
 }
 
 func (d *Directory) readControl(ctx context.Context) {
@@ -56,6 +57,9 @@ func (d *Directory) readControl(ctx context.Context) {
 	}
 	if d.Err == nil {
 		d.uses, d.Err = tablejobs.UsesOf(ctx, d.Control)
+	}
+	if d.Err == nil {
+		d.declared, d.Err = tablejobs.DeclaredIn(ctx, d.Control)
 	}
 	if errors.Is(d.Err, control.ErrNoTable) {
 		d.Err = nil
@@ -91,6 +95,11 @@ func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 	for _, c := range d.Consumers {
 		if own := c.Jobs.Table(); isIn(table, c.Jobs) {
 			consume(own.GroupValue, c.DeadLetter, tablejobs.MovesRows(own))
+		}
+	}
+	for _, q := range d.declared {
+		if q.Schema == t.Schema && q.Table == t.Name {
+			g.Declared[q.Group] = true
 		}
 	}
 	for _, q := range d.Named {

@@ -77,7 +77,6 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -138,7 +137,7 @@ type Control struct {
 
 	useRegistry
 
-	sourceCheck, useCheck, pauseCheck, shareCheck, listCheck, insertCheck, pendingCheck outage.Check
+	sourceCheck, useCheck, declareCheck, pauseCheck, shareCheck, listCheck, insertCheck, pendingCheck outage.Check
 }
 
 var _ settle.Control = (*Control)(nil)
@@ -157,7 +156,7 @@ func New(db DB, o Options) *Control {
 		runtime: o.Runtime,
 		logger:  logs.OrInherited(o.Logger),
 	}
-	c.useRegistry = tablejobs.NewRegistry(c.readUses)
+	c.useRegistry = c.newRegistry()
 	c.reports.disabled = o.DisableReports
 	c.reports.version = o.Version
 	c.store.Source = fmt.Sprintf("control: table %q", c.store.Name)

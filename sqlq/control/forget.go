@@ -39,7 +39,7 @@ func (c *Control) forget(ctx context.Context, queue string) error {
 		}
 	}
 	id := digest(queue)
-	for _, parent := range []string{sourcesParent, usesParent, exemptParent} {
+	for _, parent := range []string{sourcesParent, usesParent, declaredParent, exemptParent} {
 		snap, err := c.store.readOn(ctx, database.Primary(c.store.DB), parent, id)
 		if err != nil {
 			return err

@@ -18,23 +18,31 @@ import (
 // usesParent has a row for each queue of a table whose tablejobs.Use is not the usual one.
 const usesParent = "uses"
 
-// useRegistry lets the web UI and the command call readUses.
+// useRegistry lets the app, the web UI and the command reach the records of groups.
 type useRegistry = tablejobs.Registry
 
 var useTask = outage.Task{
 	Name: "recording a queue's dead-letter group", Effect: "other processes may count its rows as waiting jobs", Once: true,
 }
 
-func (c *Control) readUses(ctx context.Context) ([]tablejobs.Use, error) {
-	snap, err := c.store.read(ctx, usesParent)
-	var all []tablejobs.Use
-	for _, r := range snap.rows {
-		var use tablejobs.Use
-		if json.Unmarshal([]byte(r.state), &use) == nil {
-			all = append(all, use)
+func (c *Control) newRegistry() useRegistry {
+	return tablejobs.NewRegistry(tablejobs.RegistryStore{
+		Uses: readerOf[tablejobs.Use](c, usesParent), Declared: readerOf[tablejobs.Declared](c, declaredParent), Declare: c.declare,
+	})
+}
+
+// readerOf returns a function that reads the valid documents of a parent.
+func readerOf[T any](c *Control, parent string) func(context.Context) ([]T, error) {
+	return func(ctx context.Context) (all []T, err error) {
+		snap, err := c.store.read(ctx, parent)
+		for _, r := range snap.rows {
+			var document T
+			if json.Unmarshal([]byte(r.state), &document) == nil {
+				all = append(all, document)
+			}
 		}
+		return all, err
 	}
-	return all, err
 }
 
 // encodedUse returns the state of a queue's row, which is empty if it needs none. ok is false unless the
