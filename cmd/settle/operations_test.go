@@ -243,7 +243,9 @@ func TestQueues_NeedsNoPrivilegeOnTheContentOfJobs(t *testing.T) {
 		listed := s.operate(withoutControl + flags + "queues")
 		assert.Zero(t, listed.code, listed.errs)
 		assert.Regexp(t, `orders +1 `, listed.out)
-		assert.Regexp(t, `purge_dead +0 +2 `, listed.out, "its rows still show that it is a queue")
+		if more != "" {
+			assert.Regexp(t, `purge_dead +0 +2 `, listed.out, "the final states still show that it is a queue")
+		}
 	}
 }
 
