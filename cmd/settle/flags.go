@@ -102,15 +102,3 @@ func (s *shell) coversSeveral() bool { return len(s.args.patterns) > 0 }
 func deadNamesOf(cmd *cli.Command) deadNames {
 	return deadNames{from: cmd.String("from"), to: cmd.String("to"), allowLive: cmd.Bool("allow-live"), allowLoss: cmd.Bool("allow-loss")}
 }
-
-// deadArgumentsOf is like deadArguments, and stores the translated names in the flags.
-func (s *shell) deadArgumentsOf(ctx context.Context, cmd *cli.Command, names ...string) ([]string, error) {
-	n := deadNamesOf(cmd)
-	args, err := s.deadArguments(ctx, &n, names...)
-	for flag, name := range map[string]string{"from": n.from, "to": n.to} {
-		if err == nil && name != "" {
-			err = cmd.Set(flag, name)
-		}
-	}
-	return args, err
-}
