@@ -141,7 +141,7 @@ func (s *shell) printLetters(letters []*deadletter.Letter) {
 		if s.coversSeveral() {
 			queue = l.To
 		}
-		rows[i] = table.Row{line(queue, wide), line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), causePattern(l.Cause), preview(l.Message.Body, l.Size)}
+		rows[i] = table.Row{truncate(shownName(queue)), line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), causePattern(l.Cause), preview(l.Message.Body, l.Size)}
 	}
 	s.print(table.Row{"from", "id", "failed at", "type", "attempts", "snoozes", "cause", "body"}, rows)
 }
@@ -241,17 +241,18 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 // body are each cut at display.Limit.
 func (s *shell) show(m *settle.Message, record string, details [][2]string) error {
 	var fields bytes.Buffer
-	add := func(name, value string) {
-		if value != "" && fields.Len() <= display.Limit {
-			fmt.Fprintf(&fields, "%-16s %s\n", name, line(value, display.Limit))
+	write := func(name, text string) {
+		if text != "" && fields.Len() <= display.Limit {
+			fmt.Fprintf(&fields, "%-16s %s\n", name, text)
 		}
 	}
+	add := func(name, value string) { write(name, line(value, display.Limit)) }
 	for _, d := range details {
 		add(d[0], d[1])
 	}
-	add("message id", m.ID)
-	add("key", m.Key)
-	add("type", m.Type)
+	write("message id", shownName(m.ID))
+	write("key", shownName(m.Key))
+	write("type", shownName(m.Type))
 	add("correlation id", m.CorrelationID)
 	add("reply to", m.ReplyTo)
 	add("content type", m.ContentType)

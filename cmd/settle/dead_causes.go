@@ -50,7 +50,7 @@ func (s *shell) listCauses(ctx context.Context, d *deadScope, queues []action.De
 	lines := make([]table.Row, len(all))
 	for i, g := range all {
 		lines[i] = table.Row{
-			g.Letters, cmp.Or(causePattern(g.Cause), "(none recorded)"), g.ID, line(strings.Join(g.Types, ","), narrow), line(g.From, narrow),
+			g.Letters, cmp.Or(causePattern(g.Cause), "(none recorded)"), g.ID, line(strings.Join(g.Types, ","), narrow), truncate(shownName(g.From)),
 			formatTime(g.First), formatTime(g.Last), line(g.Example, narrow),
 		}
 	}

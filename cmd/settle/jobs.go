@@ -133,7 +133,7 @@ func (s *shell) openJobs(ctx context.Context, name, deadLetter string) (_ *jobQu
 	case own.Kind == tablejobs.KindDead:
 		s.warnOfDeadGroup(name)
 	case owner != "" && !found.mayBeQueue(name):
-		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, owner, s.repeatedFlags(), shellQuote(owner))
+		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead%s", name, owner, s.repeatedFlags(), operands(owner))
 	default:
 		q.deadLetter = cmp.Or(q.deadLetter, own.DeadLetter)
 	}
@@ -245,7 +245,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		}
 		m := &job.Message
 		rows = append(rows, table.Row{
-			line(queue, wide), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
+			shownName(queue), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
 			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
 		if s.isWatched && job.ID == sel.ID { // the search for message IDs may take long

@@ -40,7 +40,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 	}
 	rows := make([]table.Row, len(all))
 	for i, c := range all {
-		rows[i] = table.Row{c.Count, cmp.Or(causePattern(c.Text), "(none recorded)"), line(strings.Join(c.Types, ","), narrow), line(c.Queues[0], wide), line(c.Example, narrow), c.ID}
+		rows[i] = table.Row{c.Count, cmp.Or(causePattern(c.Text), "(none recorded)"), line(strings.Join(c.Types, ","), narrow), shownName(c.Queues[0]), line(c.Example, narrow), c.ID}
 	}
 	s.print(table.Row{"count", "cause", "type", "queue", "example", "cause id"}, rows)
 	first := all[0]

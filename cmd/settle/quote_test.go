@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -74,6 +75,25 @@ func TestStatus_NextStepSelectsItsQueue(t *testing.T) {
 		state, err := ctl.Queue(t.Context(), control.Exactly(name))
 		require.NoError(t, err)
 		require.False(t, state.Paused, "%q", name)
+	}
+}
+
+func TestHints_SelectTheirQueue(t *testing.T) {
+	s := newSite(t, kindSQLite)
+	t.Setenv("SETTLE_URL", s.url)
+	for _, name := range awkwardNames {
+		s.addFailed(settle.Message{To: name, Type: name}, "timeout")
+		s.addFailed(settle.Message{To: name + deadSuffix, Type: name}, "timeout")
+	}
+	for _, name := range awkwardNames {
+		causes := call(t, "", "jobs", "causes", "-type", name, "--", name).errs
+		assert.Contains(t, mustCall(t, hinted(t, causes, "show the example:")...), " "+shownName(name)+"\n")
+		listed := mustCall(t, append([]string{"-json"}, hinted(t, causes, "list its jobs:")...)...)
+		assert.Len(t, decodeAll[struct{}](t, listed), 1, "%q", name)
+
+		dead := call(t, "", "dead", "list", "-type", name, "--", name+deadSuffix).errs
+		mustCall(t, hinted(t, dead, "show the example:")...)
+		assert.Equal(t, "1 dead letter redriven\n", mustCall(t, hinted(t, dead, "redrive the first row:")...), "%q", name)
 	}
 }
 
