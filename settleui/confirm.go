@@ -15,10 +15,6 @@ import (
 const (
 	maxTicks   = 4 * listSize // more than a page, because ticked rows outlast a refresh
 	sampleSize = 10           // rows that a confirmation shows
-
-	// filteredSuffix follows an action whose filter earlier releases would ignore. During a
-	// deploy, their replicas then reject the action instead of applying it to other jobs.
-	filteredSuffix = " filtered"
 )
 
 // confirmation is the page that asks before an action. Its form has the bounds of the plan, so that the
@@ -28,7 +24,6 @@ type confirmation struct {
 	table
 	omissions
 	Action      *button
-	Do          string // the value of the button
 	Label, Back string
 	Hidden      []figure // the fields of the form
 	Filters     []figure
@@ -77,10 +72,7 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 		h.showSubmitted(w, r, http.StatusOK, at, t)
 		return
 	}
-	view := confirmation{frame: h.frame("", r), Action: b, Do: b.Do(), Label: q.Label, Back: at.list().String()}
-	if at.Argument+at.Cause+at.Queues != "" {
-		view.Do += filteredSuffix
-	}
+	view := confirmation{frame: h.frame("", r), Action: b, Label: q.Label, Back: at.list().String()}
 	if err := h.plan(r.Context(), q, at, t, &view); err != nil {
 		h.fail(w, r, err)
 		return
