@@ -120,6 +120,11 @@ type Job struct {
 	Expires time.Time
 }
 
+// HasFailed reports whether the job has a last error, is dead, or waits after an attempt.
+func (j *Job) HasFailed() bool {
+	return j.Cause != "" || j.Status == JobDead || JobWaiting.Includes(j.Status) && j.Attempts > 0
+}
+
 // JobFilter selects jobs. Every field that is set must match. Values are compared literally; there
 // are no wildcards.
 type JobFilter struct {
@@ -147,6 +152,7 @@ type JobFilter struct {
 	// Final equals Info.Final. It requires the state JobCompleted and a table with the job record.
 	Final FinalState
 	// CauseID selects the jobs whose last error is in one row of settle jobs causes, which prints the IDs.
+	// It selects no job unless [Job.HasFailed].
 	CauseID string
 	// Argument is PATH=VALUE, such as Order=10444 or Items[0].SKU=A-7. It selects the jobs whose body is
 	// JSON that has the value at the path. The value is compared with a string, a number, true, false or

@@ -31,8 +31,8 @@ type causeGroup struct {
 
 // causeID returns the value of -cause-id that selects a cause and the others like it.
 func causeID(cause string) string {
-	text, _ := reason.Group(cause)
-	return reason.RowID(text)
+	_, id := reason.Group(cause)
+	return id
 }
 
 // listCauses prints a row for each cause of each queue, and commands that act on the first row.

@@ -10,7 +10,6 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -65,7 +64,7 @@ func (s *shell) readJobCauses(ctx context.Context, sel selection) (all []*action
 	seen := make(map[string]bool) // a job is read again if it is retried meanwhile
 	_, err = s.listJobs(ctx, queues, sel, paging{}, func(q *jobQueue, job *sqlq.Job) error {
 		isDead := job.Status == sqlq.JobDead // a table of dead letters has its own ids
-		if isDead || !seen[job.ID] {
+		if job.HasFailed() && (isDead || !seen[job.ID]) {
 			byQueue[q].Add(action.OfJob(job, q.name))
 		}
 		if !isDead {
@@ -76,11 +75,6 @@ func (s *shell) readJobCauses(ctx context.Context, sel selection) (all []*action
 	s.suggestForJobs(sel.Argument, queues)
 	for _, q := range queues {
 		all = append(all, byQueue[q].Sorted()...)
-	}
-	for _, c := range all {
-		if sel.Failed || slices.Equal(sel.States, []sqlq.JobState{sqlq.JobRetrying}) {
-			c.ID = reason.FailedID(c.ID)
-		}
 	}
 	slices.SortStableFunc(all, func(a, b *action.Cause) int { return cmp.Compare(b.Count, a.Count) })
 	return all, err

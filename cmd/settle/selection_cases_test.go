@@ -16,7 +16,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -207,7 +206,6 @@ func TestCause_GroupsEmailAddresses(t *testing.T) {
 	}
 	assert.Regexp(t, `\n +2 +mail to …@… bounced +`+causeID(ann), s.run("dead list orders.dead").out)
 	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+causeID(ann)+" orders.dead").out, "2 dead letters")
-	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+reason.ID(ann)+" orders.dead").out, "1 dead letter ", "the ID of earlier releases")
 	assert.Contains(t, s.run("dead list -cause ann@ orders.dead").errs, "-cause-id "+causeID(ann)+" -cause ann@", "the hint selects no other address")
 
 	ui := s.standaloneUI()

@@ -60,13 +60,13 @@ type Tally struct {
 
 // Add counts a failure, and returns its cause.
 func (t *Tally) Add(f Failure) *Cause {
-	text, _ := reason.Group(f.Cause)
+	text, id := reason.Group(f.Cause)
 	c := t.byText[text]
 	if c == nil {
 		if t.byText == nil {
 			t.byText = make(map[string]*Cause)
 		}
-		c = &Cause{Text: f.Cause, ID: reason.RowID(text), ByState: make(map[sqlq.JobState]int)}
+		c = &Cause{Text: f.Cause, ID: id, ByState: make(map[sqlq.JobState]int)}
 		t.byText[text] = c
 	}
 	if c.Text != f.Cause {

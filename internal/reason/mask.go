@@ -9,8 +9,8 @@ import (
 )
 
 // This file replaces the parts of a cause that vary between occurrences. It splits the cause into words,
-// and words.go judges each one. A row's ID depends on the result, so a different rule needs its own
-// namespace in [RowID], and [Has] must keep this one.
+// and words.go judges each one. A row's ID depends on the result, so a different rule changes the IDs of
+// the causes that it affects.
 
 // maxEnd is the number of bytes at the end of a long cause that are used in addition to maxReason.
 const maxEnd = 200
@@ -29,9 +29,8 @@ var phrases = []struct {
 	{"parsing ", regexp.MustCompile(`(parsing (?:time )?")(?:[^"\\]|\\.)*(")`)}, // strconv and time
 }
 
-// mask returns the text of a cause's row. isPlain reports that only long numbers were replaced, and none
-// of them where a code could be.
-func mask(cause string) (text string, isPlain bool) {
+// mask returns the text of a cause's row.
+func mask(cause string) string {
 	cause = hideAddresses(strings.ToValidUTF8(cause, Gap))
 	for _, p := range phrases {
 		if strings.Contains(cause, p.hint) {
@@ -40,12 +39,11 @@ func mask(cause string) (text string, isPlain bool) {
 	}
 	var masked strings.Builder
 	var w word
-	isPlain = true
 	afterGap := false
 	for {
 		start := strings.IndexFunc(cause, isWord)
 		if start < 0 {
-			return Abridge(masked.String()+cause, maxReason, maxEnd), isPlain
+			return Abridge(masked.String()+cause, maxReason, maxEnd)
 		}
 		w = w.next(cause, start)
 		cause = w.rest
@@ -55,7 +53,6 @@ func mask(cause string) (text string, isPlain bool) {
 			afterGap = false
 			continue
 		}
-		isPlain = isPlain && w.isLongNumber()
 		if !afterGap || len(w.space) > 2 || strings.Trim(w.space, " ,:.+/") != "" { // a date or a list is one gap
 			masked.WriteString(w.space)
 			masked.WriteString(Gap)

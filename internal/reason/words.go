@@ -174,12 +174,6 @@ func readable(text string) float64 {
 	return float64(inWords) / float64(len(text))
 }
 
-// isLongNumber reports whether [Of] replaces every word of this kind, and whether none of them is a code.
-func (w *word) isLongNumber() bool {
-	number := strings.TrimLeftFunc(w.text, func(r rune) bool { return !unicode.IsDigit(r) })
-	return strings.TrimFunc(number, func(r rune) bool { return isHex(r) || r == '-' }) == "" && !w.followsCodeLabel()
-}
-
 // servicePort returns the end of an IPv4 address if that is a well-known port, such as ":5432".
 func (w *word) servicePort() string {
 	host, port, _ := strings.Cut(w.text, ":")

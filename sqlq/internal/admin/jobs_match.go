@@ -71,17 +71,20 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 // match applies the filter to a row.
 func (s *jobSearch) match(c *candidate) bool {
 	f := &s.filter
-	cause := schema.Unmarked(c.cause.String)
-	if !s.hasState(s.status(sqlq.State(c.state), c.Attempt)) || !s.existed(c.ID, c.Created) ||
+	job := sqlq.Job{Status: s.status(sqlq.State(c.state), c.Attempt), UniqueKey: c.unique.String}
+	job.Attempts = int(c.Attempt - 1)
+	job.Cause = schema.Unmarked(c.cause.String)
+	job.Final = sqlq.FinalState(c.final.String)
+	if !s.hasState(job.Status) || !s.existed(c.ID, c.Created) ||
 		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
-		!s.selectsFailure(cause, int(c.Attempt-1)) {
+		!s.selectsFailure(&job) {
 		c.size = 0 // its body does not matter
 		return false
 	}
 	if f.Text != "" && f.Type+f.ID == "" && bytes.IndexByte(c.Headers, '\\') < 0 && !s.text.In(c.Headers) {
 		c.Headers = nil // saves decoding them
 	}
-	job := sqlq.Job{Info: sqlq.Info{Attempts: int(c.Attempt - 1), Cause: cause, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
+	job.Message = c.Message(s.l)
 	if f.Argument != "" && len(c.Payload) < c.size { // a part of the body may be other JSON
 		return false
 	}
@@ -108,14 +111,17 @@ func (s *jobSearch) selects(job *sqlq.Job) bool {
 	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
 		(f.Text == "" || s.text.InMessage(m, job.Cause)) &&
-		s.selectsFailure(job.Cause, job.Attempts) &&
+		s.selectsFailure(job) &&
 		(f.Argument == "" || s.hasArgument(m.Body))
 }
 
 // selectsFailure applies the filter's Failed and CauseID.
-func (s *jobSearch) selectsFailure(cause string, attempts int) bool {
+func (s *jobSearch) selectsFailure(job *sqlq.Job) bool {
 	f := &s.filter
-	return (!f.Failed || cause != "" || attempts > 0) && (f.CauseID == "" || reason.HasJob(cause, attempts, f.CauseID))
+	if f.CauseID != "" {
+		return job.HasFailed() && reason.Has(job.Cause, f.CauseID)
+	}
+	return !f.Failed || job.HasFailed()
 }
 
 // hasArgument applies the filter's Argument to a job that meets its other conditions.
@@ -127,12 +133,12 @@ func (s *jobSearch) hasArgument(body []byte) bool {
 	return found
 }
 
-// mayHaveFailed returns a condition that the ready jobs of the filter's cause meet, or "". It skips the new
-// jobs of a backlog, which only the ID of the empty cause selects.
+// mayHaveFailed returns a condition that failed jobs meet, if the filter selects those among ready jobs. It
+// skips the new jobs of a backlog.
 func (s *jobSearch) mayHaveFailed() string {
 	l := s.l
 	f := &s.filter
-	if !f.Failed && (!f.State.Includes(sqlq.JobReady) || f.CauseID == "" || reason.Has("", f.CauseID)) || !l.Has(schema.RoleAttempt) {
+	if !f.Failed && f.CauseID == "" || !f.State.Includes(sqlq.JobReady) || !l.Has(schema.RoleAttempt) {
 		return ""
 	}
 	condition := fmt.Sprintf("t.%s > 1", l.Q(schema.RoleAttempt))
