@@ -95,7 +95,7 @@ func TestJobsCauses_CoverFailedJobsThatAreDue(t *testing.T) {
 		causes := s.run("jobs causes")
 		assert.Regexp(t, `\n +3 +declined .*\n +1 +\(none recorded\) .*\n$`, causes.out)
 		assert.Regexp(t, `\n +1 +declined .*\n$`, s.run("jobs causes -state retrying").out)
-		assert.Regexp(t, `\n +6 +\(none recorded\) .*\n +2 +declined .*\n$`, s.run("jobs causes -state ready").out)
+		assert.Regexp(t, `\n +2 +declined .*\n +1 +\(none recorded\) .*\n$`, s.run("jobs causes -state ready").out)
 		hint := causeHint.FindStringSubmatch(causes.errs)
 		require.NotNil(t, hint, causes.errs)
 		assert.Len(t, s.origins(hint[1]), 3)
