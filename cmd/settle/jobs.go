@@ -50,7 +50,7 @@ func (s *shell) jobsCommand() *cli.Command {
 			&cli.BoolFlag{Name: "all", Usage: "select all waiting jobs"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yesFlag())...)
 	}
-	return s.command("jobs", "list, search, run, cancel and prioritize the jobs of a queue table", "", s.group, nil,
+	return s.command("jobs", "list, search, run, cancel, prioritize and delete the jobs of a queue table", "", s.group, nil,
 		s.command("list", "list or search the jobs of one queue, or of all queues of the table", "[QUEUE]", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
@@ -61,6 +61,9 @@ func (s *shell) jobsCommand() *cli.Command {
 		}),
 		s.command("run", "make scheduled or retrying jobs due now, after confirmation", "QUEUE [ID...]", s.jobsRun, changing()),
 		s.command("cancel", "cancel jobs, after confirmation", "QUEUE [ID...]", s.jobsCancel, changing()),
+		s.command("delete", "delete jobs in any state but running, after confirmation", "QUEUE [ID...]", s.jobsDelete, selection(dead(),
+			&cli.StringFlag{Name: "outbox", Usage: "also erase the jobs' records in the outbox table `NAME`, which would send them again"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yesFlag())),
 		s.command("priority", "change the priority of waiting jobs, after confirmation", "QUEUE [ID...]", s.jobsPriority, changing(
 			&cli.IntFlag{Name: "to", HideDefault: true, Usage: "set the priority to `N`; higher runs first"})))
 }

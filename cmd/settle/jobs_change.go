@@ -68,6 +68,9 @@ func (s *shell) changeJobs(ctx context.Context, sel selection, c change) error {
 		return err
 	}
 	defer q.close()
+	if sel.outbox != "" {
+		q.outbox(sel.outbox) // the database handle now knows it
+	}
 	if err := q.checkChange(ctx, c.Change); err != nil {
 		return err
 	}
@@ -131,7 +134,7 @@ func (q *jobQueue) checkChange(ctx context.Context, c action.Change) error {
 	if c.Kind == action.SetPriority && q.Table().Priority == "" {
 		return usageErrorf("table %q has no priority column; set Table.Priority in the service and migrate, or name the column with -column Priority=NAME", q.table.Name)
 	}
-	_, err := q.ChangeJobs(ctx, nil, sqlq.JobChange{Action: sqlq.JobAction(c.Kind), Priority: c.Priority})
+	_, err := q.ChangeJobs(ctx, nil, sqlq.JobChange{Action: c.Kind.JobAction(), Priority: c.Priority})
 	return err
 }
 

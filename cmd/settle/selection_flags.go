@@ -26,8 +26,9 @@ var (
 // selection is the jobs or dead letters that a command's flags select. The command adds their queues.
 type selection struct {
 	action.Selection
-	given map[string]string // the values of the filterNames that are set, as typed
-	all   bool              // -all
+	given  map[string]string // the values of the filterNames that are set, as typed
+	all    bool              // -all
+	outbox string            // -outbox
 }
 
 // selectionOf parses the flags in filterNames.

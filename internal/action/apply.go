@@ -81,7 +81,7 @@ func (p *Plan) Apply(ctx context.Context, progress func(Result)) (Result, error)
 	for _, part := range p.parts {
 		size := max(len(part.IDs), 1)
 		change := p.changeJobs
-		if s.isDead() {
+		if s.isDead() && p.change.Kind != Erase {
 			size = maxIDs // a filter of dead letters is slow with more
 			change = p.changeDeadRows
 		}
@@ -106,14 +106,16 @@ func (p *Plan) changeJobs(ctx context.Context, part part, report func(Result)) (
 		return Result{Done: len(part.IDs)}, nil
 	}
 	queue := p.selection.Queue
+	deadLetter := p.selection.DeadLetter
 	if t := p.selection.Table; t != nil {
 		queue = t.queue(part.Group)
+		deadLetter = part.Group
 	}
 	convert := func(r sqlq.JobResult) Result {
 		return Result{Done: r.Done, Skipped: r.Skipped, Failed: r.Failed, Refusals: r.Errors}
 	}
 	r, err := queue.ChangeJobs(ctx, part.IDs, sqlq.JobChange{
-		Action: sqlq.JobAction(p.change.Kind), Priority: p.change.Priority, IfState: part.stay, Once: p.Bounds.ID,
+		Action: p.change.Kind.JobAction(), Priority: p.change.Priority, IfState: part.stay, DeadLetter: deadLetter, Once: p.Bounds.ID,
 		Progress: func(r sqlq.JobResult) { report(convert(r)) },
 	})
 	return convert(r), err

@@ -6,7 +6,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Kind is a kind of change. For jobs, it is also the [sqlq.JobAction].
+// Kind is a kind of change.
 type Kind string
 
 // The kinds of changes.
@@ -16,7 +16,8 @@ const (
 	SetPriority      = Kind(sqlq.JobSetPriority)
 	Cancel           = Kind(sqlq.JobCancel)
 	Redrive     Kind = "redrive"
-	Delete      Kind = "delete"
+	Delete      Kind = "delete" // of dead letters, on any backend
+	Erase       Kind = "erase"  // deletes the jobs of a table in any state but running
 )
 
 // Change is what a plan does with its selection.
@@ -25,6 +26,14 @@ type Change struct {
 	Priority int    // for SetPriority
 	To       string // for Redrive; empty means the original queue of each dead letter
 	DryRun   bool   // Apply changes nothing, and counts as done what it would change
+}
+
+// JobAction returns the action that changes jobs.
+func (k Kind) JobAction() sqlq.JobAction {
+	if k == Erase {
+		return sqlq.JobDelete
+	}
+	return sqlq.JobAction(k)
 }
 
 // States returns the states of the jobs that the kind applies to.
@@ -36,6 +45,8 @@ func (k Kind) States() []sqlq.JobState {
 		return []sqlq.JobState{sqlq.JobReady, sqlq.JobScheduled, sqlq.JobRetrying}
 	case Cancel:
 		return []sqlq.JobState{sqlq.JobReady, sqlq.JobScheduled, sqlq.JobRetrying, sqlq.JobRunning}
+	case Erase:
+		return sqlq.JobStates()
 	case RunAgain:
 		return []sqlq.JobState{sqlq.JobCompleted}
 	}
@@ -58,9 +69,15 @@ func (s Selection) scans(k Kind) (all []scan) {
 	switch {
 	case len(states) == 0 && len(s.IDs) > 0:
 		for _, state := range k.States() {
-			all = append(all, scan{state: state})
+			if state == sqlq.JobDead { // it may be in another table
+				all = append(all, scan{state, state})
+			} else {
+				all = append(all, scan{state: state})
+			}
 		}
 		return all
+	case len(states) == 0 && k == Erase: // in the order in which a job passes through them
+		return []scan{{sqlq.JobRunning, sqlq.JobRunning}, {state: sqlq.JobUnfinished}, {state: sqlq.JobCompleted}}
 	case len(states) == 0:
 		states = []sqlq.JobState{sqlq.JobWaiting}
 	}

@@ -55,7 +55,7 @@ type Plan struct {
 	review    *Review
 	parts     []part               // the rows of a Queue or Table
 	counted   map[string]time.Time // when each of DeadLetters failed, by ID; nil without a Review
-	tables    []*Plan              // the plans for Table.DeadTables
+	tables    []*Plan              // the plans for Table.DeadTables, or for the dead letters of an Erase
 	applied   atomic.Bool
 }
 
@@ -92,6 +92,8 @@ func (s Selection) Plan(ctx context.Context, c Change, review *Review) (*Plan, e
 	}
 	var err error
 	switch {
+	case c.Kind == Erase && s.DeadLetters == nil:
+		err = p.findErased(ctx)
 	case s.isDead() && c.Kind != Redrive && c.Kind != Delete, !s.isDead() && c.Kind == Redrive:
 		err = fmt.Errorf("the action %q does not apply to this selection: %w", c.Kind, errors.ErrUnsupported)
 	case s.DeadLetters == nil:

@@ -81,6 +81,12 @@ func (f *finder) add(found tablejobs.Part, stay sqlq.JobState) {
 	if found.IDs = unseen(f.seen, found.IDs); len(found.IDs) == 0 {
 		return
 	}
+	if f.change.Kind == Erase && stay == sqlq.JobRunning {
+		for _, id := range found.IDs {
+			f.LeftOut = append(f.LeftOut, Refusal{ID: id, Skipped: true, Err: stateError(stay)})
+		}
+		return
+	}
 	key := partKey{found.Group, stay}
 	i, ok := f.index[key]
 	if !ok {

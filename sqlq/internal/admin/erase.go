@@ -28,6 +28,9 @@ const eraseStep = 1000
 // errLocked is the outcome of a row that another transaction has locked.
 var errLocked = fmt.Errorf("%w: another transaction has locked it", sqlq.ErrInFlight)
 
+var errRecordUnknown = settle.Permanent(errors.New("its outbox would send it again, and no outbox of this database handle has its record; " +
+	"call outbox.New with the queue's database, or pass -outbox to settle jobs delete"))
+
 // erasure deletes rows of one table: the queue's own, or a dead-letter table.
 type erasure struct {
 	*bulkChange
@@ -209,7 +212,7 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 		case errors.Is(err, sqlq.ErrInFlight):
 			outcomes[i] = errLocked
 		case errors.Is(err, errResent):
-			outcomes[i] = err
+			outcomes[i] = errRecordUnknown
 		case err != nil:
 			return nil, err
 		case row.inBatch:

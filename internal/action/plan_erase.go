@@ -1,0 +1,68 @@
+package action
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file plans the deletion of jobs in several states. Dead letters get plans of their own, because a
+// separate table numbers its rows again.
+
+// findErased finds the rows of an Erase. Without States, it covers every state.
+func (p *Plan) findErased(ctx context.Context) error {
+	s := p.selection
+	if len(s.IDs) > 0 && s.Queue != nil {
+		return p.findRows(ctx)
+	}
+	p.selection.States = slices.DeleteFunc(slices.Clone(s.States), func(state sqlq.JobState) bool { return state == sqlq.JobDead })
+	if len(s.States) == 0 || len(p.selection.States) > 0 {
+		if err := p.findRows(ctx); err != nil {
+			return err
+		}
+	}
+	for _, dead := range s.deadSelections() { // last, because jobs move there
+		own := &Plan{selection: dead, change: p.change, review: p.review, Causes: p.Causes}
+		if err := own.findRows(ctx); err != nil {
+			return err
+		}
+		p.Causes = own.Causes
+		p.Count += own.Count
+		p.tables = append(p.tables, own)
+		if dead.Table == nil && s.Table != nil {
+			own.Queues = []Share{{dead.Queue.Table().GroupValue, own.Count}}
+		}
+		for _, share := range own.Queues {
+			p.Queues = addShare(p.Queues, share.Queue, share.Count)
+		}
+		for _, skip := range own.Skipped {
+			if !slices.ContainsFunc(p.Skipped, func(known Skip) bool { return known.Group == skip.Group }) {
+				p.Skipped = append(p.Skipped, skip)
+			}
+		}
+	}
+	return nil
+}
+
+// deadSelections returns the dead letters that an Erase covers, with one selection for each table.
+func (s Selection) deadSelections() []Selection {
+	hasAnyState := len(s.States) == 0
+	if !hasAnyState && !slices.Contains(s.States, sqlq.JobDead) || hasAnyState && s.Table == nil && s.DeadLetter == "" {
+		return nil
+	}
+	s.States = []sqlq.JobState{sqlq.JobDead}
+	all := []Selection{s}
+	if t := s.Table; t != nil {
+		for _, q := range t.DeadTables {
+			if t.filter().SelectsDeadLettersOf(cmp.Or(q.Name, t.Jobs.Table().Name)) {
+				s.Table = nil
+				s.Queue = t.queue(q.Name)
+				s.DeadLetter = q.DeadLetter
+				all = append(all, s)
+			}
+		}
+	}
+	return all
+}
