@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -38,8 +38,8 @@ func (a *App[Q]) deleteJobs(ctx context.Context, tx engine.Execer, f sqlq.JobFil
 }
 
 // ownGroups returns the queues that this app consumes, and where they dead-letter.
-func (a *App[Q]) ownGroups() tablejobs.Groups {
-	groups := tablejobs.Groups{Consumed: make(map[string]bool), Owners: make(map[string][]string)}
+func (a *App[Q]) ownGroups() action.Groups {
+	groups := action.Groups{Consumed: make(map[string]bool), Owners: make(map[string][]string)}
 	if name := a.batches.options.DeadTable; name != "" {
 		groups.Owners["table:"+name] = nil
 	}

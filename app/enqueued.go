@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -37,7 +37,7 @@ func (e *enqueuedQueues) take() (queues []sqlq.Browser) {
 
 // noteEnqueued has Migrate or Run record a queue.
 func (a *App[Q]) noteEnqueued(name string, q Q) {
-	if a.table.FinalState != "" && !tablejobs.MovesRows(a.table) {
+	if a.table.FinalState != "" && !action.MovesRows(a.table) {
 		return
 	}
 	if _, seen := a.enqueued.seen.LoadOrStore(name, true); !seen {
@@ -50,7 +50,7 @@ func (a *App[Q]) noteEnqueued(name string, q Q) {
 func (a *App[Q]) declareEnqueued(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(logs.With(ctx, a.Runtime.Logger), declareTimeout)
 	defer cancel()
-	if queues := a.enqueued.take(); len(queues) > 0 && tablejobs.Declare(ctx, a.Control, queues) != nil {
+	if queues := a.enqueued.take(); len(queues) > 0 && action.Declare(ctx, a.Control, queues) != nil {
 		a.enqueued.add(queues...)
 	}
 }

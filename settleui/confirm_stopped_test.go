@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -25,16 +25,16 @@ func (q stoppingQueue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobP
 	return sqlq.JobPage{Next: "more", Stopped: true, AsOf: page.AsOf}, err
 }
 
-func (q stoppingQueue) TableJobs() tablejobs.Reader { return stoppingReader{q.Queue.TableJobs()} }
+func (q stoppingQueue) TableJobs() action.Reader { return stoppingReader{q.Queue.TableJobs()} }
 
-type stoppingReader struct{ tablejobs.Reader }
+type stoppingReader struct{ action.Reader }
 
-func (r stoppingReader) Page(ctx context.Context, f tablejobs.Filter, after string, limit, preview int) (tablejobs.Page, error) {
+func (r stoppingReader) Page(ctx context.Context, f action.Filter, after string, limit, preview int) (action.Page, error) {
 	page, err := r.Reader.Page(ctx, f, after, limit, preview)
 	if len(f.IDs) > 0 {
 		return page, err
 	}
-	return tablejobs.Page{Next: "1", Stopped: true, AsOf: page.AsOf}, err
+	return action.Page{Next: "1", Stopped: true, AsOf: page.AsOf}, err
 }
 
 func TestConfirmation_NamesAFewJobsByIDAfterAStoppedScan(t *testing.T) {

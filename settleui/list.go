@@ -9,8 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -112,7 +111,7 @@ func (q queue) checkState(state string) error {
 // isBuiltIn reports whether q is a table of package sqlq. A custom [sqlq.Browser] may ignore JobWaiting,
 // JobFilter.Failed and JobChange.Once.
 func (q queue) isBuiltIn() bool {
-	_, ok := q.jobs.(tablejobs.Source)
+	_, ok := q.jobs.(action.Source)
 	return ok
 }
 
@@ -163,7 +162,7 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 	}
 	if err == nil && len(page.Letters) == 0 {
 		var paths []string
-		paths, err = triage.SimilarPaths(ctx, dead, query.Filter, triage.HintTime)
+		paths, err = action.SimilarPaths(ctx, dead, query.Filter, action.HintTime)
 		view.Similar = view.At.similar(paths)
 	}
 	return page.Next, err

@@ -11,8 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
@@ -31,7 +30,7 @@ type queue struct {
 	source     settle.Source        // nil for an outbox
 	jobs       sqlq.Browser         // nil unless it is a queue table
 	box        *outbox.Box          // nil unless it is an outbox
-	whole      tablejobs.Reader     // nil unless it stands for all queues of the table of jobs
+	whole      action.Reader        // nil unless it stands for all queues of the table of jobs
 	deadLetter string
 }
 
@@ -123,7 +122,7 @@ func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.
 			errs = append(errs, err)
 		}
 		for _, g := range groups {
-			if g.Kind == tablejobs.KindUnknown {
+			if g.Kind == action.KindUnknown {
 				omitted.Unknown = append(omitted.Unknown, noteOn(table, g.Name, ""))
 			}
 			if !g.IsPaired {
@@ -178,7 +177,7 @@ func tableQueue(jobs sqlq.Browser, deadLetter string) queue {
 }
 
 // groupQueue is like tableQueue for a group that has been classified.
-func groupQueue(table sqlq.Browser, g triage.Group) queue {
+func groupQueue(table sqlq.Browser, g action.Entry) queue {
 	return tableQueue(g.Open(table), g.DeadLetter)
 }
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -20,7 +20,7 @@ const lookUpTime = 3 * time.Second
 // afterRowID is the cursor that continues a search whose match by row id has been shown.
 const afterRowID = "row"
 
-// rowFinder is a [tablejobs.Reader] that can look for a row id alone. isSlow reports that looking for a message
+// rowFinder is a [action.Reader] that can look for a row id alone. isSlow reports that looking for a message
 // ID would scan many rows.
 type rowFinder interface {
 	QueuesWithRow(ctx context.Context, id string) (queues []sqlq.TableQueue, isSlow bool, err error)
@@ -28,7 +28,7 @@ type rowFinder interface {
 
 // jobFinder is a queue that can look for an id in its whole table.
 type jobFinder interface {
-	tablejobs.Source
+	action.Source
 	Database() *engine.Database
 	QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue, error)
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -29,7 +28,7 @@ const (
 // have several.
 func (h *handler) wholeTables() (all []queue) {
 	for _, jobs := range h.options.Tables {
-		source, ok := jobs.(tablejobs.Source)
+		source, ok := jobs.(action.Source)
 		if t := jobs.Table(); ok && t.Group != "" {
 			name := strings.TrimPrefix(t.Schema+"."+t.Name, ".")
 			q := queue{Name: "table " + name, Key: "table " + name, Label: "All queues in table " + name, jobs: jobs, whole: source.TableJobs()}
@@ -58,11 +57,12 @@ func (q queue) checkScope(at address) error {
 }
 
 // directory returns what this process and the control table know about the consumers of tables.
-func (h *handler) directory(subscribed []queue) *triage.Directory {
-	d := &triage.Directory{Control: h.control(), Named: h.options.Tables}
+func (h *handler) directory(subscribed []queue) *action.Directory {
+	d := triage.NewDirectory(h.control())
+	d.Named = h.options.Tables
 	for _, q := range subscribed {
 		if q.jobs != nil {
-			d.Consumers = append(d.Consumers, triage.Consumer{Jobs: q.jobs, DeadLetter: q.deadLetter})
+			d.Consumers = append(d.Consumers, action.Consumer{Jobs: q.jobs, DeadLetter: q.deadLetter})
 		}
 	}
 	return d
@@ -72,7 +72,7 @@ func (h *handler) directory(subscribed []queue) *triage.Directory {
 type tableMembers struct {
 	table    queue
 	consumed map[string]queue // by this process, by group
-	groups   tablejobs.Groups
+	groups   action.Groups
 	err      error // why the queues of other processes are unknown
 }
 
@@ -108,11 +108,11 @@ func noteOn(table sqlq.Browser, group, reason string) groupNote {
 }
 
 // omitting returns the omissions of a page that skips some groups.
-func (m tableMembers) omitting(skipped []tablejobs.Skip) omissions {
+func (m tableMembers) omitting(skipped []action.Skip) omissions {
 	o := omissions{ControlErr: m.err}
 	for _, skip := range skipped {
 		note := noteOn(m.table.jobs, skip.Group, skip.Reason)
-		if queue := m.groups.Origin(skip.Group); queue != "" && m.groups.Group(skip.Group, tablejobs.NoRows).Kind == tablejobs.KindDead {
+		if queue := m.groups.Origin(skip.Group); queue != "" && m.groups.Group(skip.Group, action.NoRows).Kind == action.KindDead {
 			note.Address = tableQueue(m.table.jobs.WithQueue(queue), "").DeadList()
 		}
 		o.Skipped = append(o.Skipped, note)
@@ -142,8 +142,8 @@ func (m tableMembers) queue(name, group string) queue {
 }
 
 // filter returns the jobs that an address selects.
-func (m tableMembers) filter(at address) (f tablejobs.Filter, err error) {
-	f = tablejobs.Filter{JobFilter: at.jobFilter(), Groups: m.groups, Queues: m.patterns(at)}
+func (m tableMembers) filter(at address) (f action.Filter, err error) {
+	f = action.Filter{JobFilter: at.jobFilter(), Groups: m.groups, Queues: m.patterns(at)}
 	if f.Since, err = parseInputTime(at.Since); err != nil {
 		return f, err
 	}
@@ -177,11 +177,11 @@ func parseInputTime(text string) (time.Time, error) {
 }
 
 // tableRows describes jobs of the list at. Each row links to the job's own queue.
-func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, jobs []tablejobs.Job) (rows []row) {
+func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, jobs []action.Job) (rows []row) {
 	limits := h.attemptLimits(ctx)
 	for _, j := range jobs {
 		q := m.queue(j.Queue, j.Group)
-		if _, hasName := tablejobs.QueueByName(j.Group); !hasName && q.sub == nil {
+		if _, hasName := action.QueueByName(j.Group); !hasName && q.sub == nil {
 			q = m.queue(j.Group, j.Group) // the page of its queue may show another dead-letter group
 		}
 		r := h.sees.jobRow(at, &j.Job)
@@ -243,7 +243,7 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	ctx, cancel := context.WithTimeout(r.Context(), tableTimeout)
 	defer cancel()
 	members := h.membersOf(ctx, q)
-	var page tablejobs.Page
+	var page action.Page
 	filter, err := members.filter(at)
 	if err == nil {
 		page, err = q.whole.Page(ctx, filter, at.After, listSize, previewSize)

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
@@ -96,7 +96,7 @@ func TestJobs_ReadNoMoreAsTheTableGrows(t *testing.T) {
 
 		ofTable := func(key string) int64 {
 			return reads.During(t, db, func() {
-				_, err := q.TableJobs().Page(t.Context(), tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobReady, Key: key}}, "", 1, 1)
+				_, err := q.TableJobs().Page(t.Context(), action.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobReady, Key: key}}, "", 1, 1)
 				require.NoError(t, err)
 			})
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
@@ -201,10 +201,10 @@ func listState(t *testing.T, q *engine.Queue, state sqlq.JobState) (jobs []sqlq.
 
 // listAllQueues returns the jobs of all queues that match a filter.
 func listAllQueues(t *testing.T, q *engine.Queue, f sqlq.JobFilter) (jobs []sqlq.Job) {
-	var page tablejobs.Page
+	var page action.Page
 	for more := true; more; more = page.Next != "" {
 		var err error
-		page, err = q.TableJobs().Page(t.Context(), tablejobs.Filter{JobFilter: f}, page.Next, 500, 1)
+		page, err = q.TableJobs().Page(t.Context(), action.Filter{JobFilter: f}, page.Next, 500, 1)
 		require.NoError(t, err, "%+v", f)
 		for _, job := range page.Jobs {
 			jobs = append(jobs, job.Job)

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
@@ -33,7 +33,7 @@ func longAgo(db *engine.Database, hours string) string { return inHours(db, hour
 
 // eachCappedTable runs a test on a table of every database, with a cap of 1,500 rows. The clock is fake, so
 // no time limit applies.
-func eachCappedTable(t *testing.T, test func(*testing.T, *engine.Database, tablejobs.Reader)) {
+func eachCappedTable(t *testing.T, test func(*testing.T, *engine.Database, action.Reader)) {
 	services.Extended(t)
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
@@ -51,12 +51,12 @@ func eachCappedTable(t *testing.T, test func(*testing.T, *engine.Database, table
 }
 
 func TestTableJobs_ReadsNoMoreOfALargerTable(t *testing.T) {
-	eachCappedTable(t, func(t *testing.T, db *engine.Database, table tablejobs.Reader) {
+	eachCappedTable(t, func(t *testing.T, db *engine.Database, table action.Reader) {
 		past := longAgo(db, "n / 100")
 		later := inHours(db, future)
 		addRows(t, db, "a", 8, "attempt, retry_after, locked_until", "2, "+past+", "+later)
 		addRows(t, db, "b", 3, "attempt, retry_after", "2, "+later)
-		filters := make(map[string]tablejobs.Filter)
+		filters := make(map[string]action.Filter)
 		for _, state := range sqlq.JobStates() {
 			filters[string(state)] = inState(state)
 		}
@@ -98,11 +98,11 @@ func TestTableJobs_ReadsNoMoreOfALargerTable(t *testing.T) {
 }
 
 func TestTableJobs_ContinuesAListThatStoppedEarly(t *testing.T) {
-	eachCappedTable(t, func(t *testing.T, db *engine.Database, table tablejobs.Reader) {
+	eachCappedTable(t, func(t *testing.T, db *engine.Database, table action.Reader) {
 		addRows(t, db, "a", 3, "attempt, retry_after", "2, "+inHours(db, future)) // behind the backlog in both indexes
 		addRows(t, db, "a", 2, "attempt, retry_after, locked_until", "2, "+longAgo(db, "0")+", "+inHours(db, future))
 		addRows(t, db, "a", 4000, "retry_after", longAgo(db, "1"))
-		ids := func(page tablejobs.Page) (all []string) {
+		ids := func(page action.Page) (all []string) {
 			for _, job := range page.Jobs {
 				all = append(all, job.ID)
 			}

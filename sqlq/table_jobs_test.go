@@ -9,20 +9,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-func inState(state sqlq.JobState) tablejobs.Filter {
-	return tablejobs.Filter{JobFilter: sqlq.JobFilter{State: state}}
+func inState(state sqlq.JobState) action.Filter {
+	return action.Filter{JobFilter: sqlq.JobFilter{State: state}}
 }
 
 // listTable reads all pages, two jobs at a time. It returns "queue:type" for each job, and the totals.
-func listTable(t *testing.T, q *engine.Queue, f tablejobs.Filter) (jobs []string, totals []int) {
+func listTable(t *testing.T, q *engine.Queue, f action.Filter) (jobs []string, totals []int) {
 	t.Helper()
-	var page tablejobs.Page
+	var page action.Page
 	for more := true; more; more = page.Next != "" {
 		var err error
 		page, err = q.TableJobs().Page(t.Context(), f, page.Next, 2, 10)
@@ -73,7 +73,7 @@ func TestTableJobs_ListsAndCountsEveryStateAcrossQueues(t *testing.T) {
 			assert.Equal(t, []int{3, 1, 1, 1, 1, 2}, totals, state)
 		}
 
-		for _, f := range []tablejobs.Filter{
+		for _, f := range []action.Filter{
 			{JobFilter: sqlq.JobFilter{Type: "second"}},
 			{JobFilter: sqlq.JobFilter{Key: "ann"}},
 			{JobFilter: sqlq.JobFilter{Text: "needle"}},
@@ -107,7 +107,7 @@ func TestTableJobs_ListsAndCountsEveryStateAcrossQueues(t *testing.T) {
 		f.Type = "first"
 		parts, _, err := q.TableJobs().Select(ctx, f)
 		require.NoError(t, err)
-		assert.Equal(t, []tablejobs.Part{{Queue: "a", Group: "a", IDs: []string{ids["first"]}}}, parts)
+		assert.Equal(t, []action.Part{{Queue: "a", Group: "a", IDs: []string{ids["first"]}}}, parts)
 		f.Type = ""
 		parts, _, err = q.TableJobs().Select(ctx, f)
 		require.NoError(t, err)

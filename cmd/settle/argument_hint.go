@@ -8,7 +8,6 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/search"
-	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -40,9 +39,9 @@ func (s *shell) suggestForJobs(argument string, queues []*jobQueue) {
 // suggestForDead follows a list without dead letters.
 func (s *shell) suggestForDead(ctx context.Context, f deadletter.Filter, queues []action.DeadQueue) error {
 	var paths []string
-	deadline := time.Now().Add(triage.HintTime)
+	deadline := time.Now().Add(action.HintTime)
 	for _, q := range queues {
-		more, err := triage.SimilarPaths(ctx, q, f, max(time.Until(deadline), 1))
+		more, err := action.SimilarPaths(ctx, q, f, max(time.Until(deadline), 1))
 		if err != nil {
 			return err
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/spelling"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -196,7 +196,7 @@ func (s *shell) controlQueues(ctx context.Context, all []control.Queue) ([]contr
 // matching returns the names that match the first of the patterns that matches any.
 func matching(names []string, patterns ...string) []string {
 	for _, pattern := range patterns {
-		found := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !tablejobs.Matches(pattern, name) })
+		found := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !action.Matches(pattern, name) })
 		if len(found) > 0 {
 			return found
 		}

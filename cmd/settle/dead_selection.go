@@ -13,7 +13,6 @@ import (
 	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -113,7 +112,7 @@ func (d *deadScope) repeated() string {
 func (s *shell) forgetSharedOrigin(ctx context.Context, d *deadScope) (err error) {
 	if strings.HasSuffix(d.dlq, deadSuffix) && d.From == "" && len(s.knownGroups(ctx, d.server).Owners[d.dlq]) > 1 {
 		names := d.names
-		names.from = triage.UnknownOrigin
+		names.from = action.UnknownOrigin
 		d.DeadLetters, err = s.deadQueue(ctx, d.server, d.dlq, names)
 	}
 	return err
@@ -121,13 +120,13 @@ func (s *shell) forgetSharedOrigin(ctx context.Context, d *deadScope) (err error
 
 // knownGroups returns what the control table knows about the groups of a queue table. It knows nothing about
 // a broker, or after an error.
-func (s *shell) knownGroups(ctx context.Context, srv server) (known tablejobs.Groups) {
+func (s *shell) knownGroups(ctx context.Context, srv server) (known action.Groups) {
 	t, isDatabase := srv.(*sqlBackend)
 	if !isDatabase || !t.loaded {
 		return known
 	}
 	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) {
-		known = (&triage.Directory{Control: ctl}).Groups(ctx, engine.NewQueue(t.db, t.table))
+		known = triage.NewDirectory(ctl).Groups(ctx, engine.NewQueue(t.db, t.table))
 	})
 	return known
 }

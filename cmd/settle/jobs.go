@@ -14,9 +14,9 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -133,7 +133,7 @@ func (s *shell) openJobs(ctx context.Context, name, deadLetter string) (_ *jobQu
 	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: deadLetter}
 	own, isListed := found.listed.Find(queue.Table().GroupValue)
 	switch owner := found.listed.QueueWith(name); {
-	case own.Kind == tablejobs.KindDead:
+	case own.Kind == action.KindDead:
 		s.warnOfDeadGroup(name)
 	case owner != "" && !found.mayBeQueue(name):
 		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead%s", name, owner, s.repeatedFlags(), operands(owner))
@@ -186,7 +186,7 @@ func (s *shell) openTable(ctx context.Context) (in *tableSelection, b sqlq.Brows
 }
 
 // open returns the jobs of some groups of the table b.
-func (t *sqlBackend) open(b sqlq.Browser, groups ...triage.Group) (queues []*jobQueue) {
+func (t *sqlBackend) open(b sqlq.Browser, groups ...action.Entry) (queues []*jobQueue) {
 	for _, g := range groups {
 		queues = append(queues, &jobQueue{Browser: g.Open(b), sqlBackend: t, name: t.nameOf(g.TableQueue), deadLetter: g.DeadLetter})
 	}

@@ -7,14 +7,13 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // This file selects several queues by the patterns of -queue.
 
-const wildcard = tablejobs.Wildcard
+const wildcard = action.Wildcard
 
 // tableGroups returns the groups of a table, and what is known about their consumers.
 func (s *shell) tableGroups(ctx context.Context, b sqlq.Browser) (found tableSelection, err error) {
@@ -22,11 +21,8 @@ func (s *shell) tableGroups(ctx context.Context, b sqlq.Browser) (found tableSel
 	if unread == nil {
 		defer end()
 	}
-	d := &triage.Directory{Control: ctl}
-	groups, err := d.List(ctx, b)
-	for _, g := range groups {
-		found.listed = append(found.listed, tablejobs.Entry(g))
-	}
+	d := triage.NewDirectory(ctl)
+	found.listed, err = d.List(ctx, b)
 	found.filter.Groups = d.Groups(ctx, b)
 	found.unread = cmp.Or(unread, d.Err)
 	return found, err
@@ -35,8 +31,8 @@ func (s *shell) tableGroups(ctx context.Context, b sqlq.Browser) (found tableSel
 // tableSelection is a table, and the patterns that select among its groups.
 type tableSelection struct {
 	*sqlBackend
-	filter tablejobs.Filter
-	listed tablejobs.List
+	filter action.Filter
+	listed action.List
 	unread error // why the control table could not be read
 }
 
@@ -67,8 +63,8 @@ func (s *shell) selectInTable(ctx context.Context, t *sqlBackend, b sqlq.Browser
 
 // hasMatch reports whether a pattern matches a queue of the table, or a group with its dead letters.
 func (in *tableSelection) hasMatch(pattern string, isDead bool) bool {
-	f := tablejobs.Filter{Groups: in.filter.Groups, Queues: []string{pattern}}
-	return slices.ContainsFunc(in.listed, func(e tablejobs.Entry) bool {
+	f := action.Filter{Groups: in.filter.Groups, Queues: []string{pattern}}
+	return slices.ContainsFunc(in.listed, func(e action.Entry) bool {
 		name := in.nameOf(e.TableQueue)
 		if isDead {
 			return f.SelectsDeadLettersOf(name) || f.SelectsDeadLettersIn(cmp.Or(e.DeadLetter, name))
@@ -79,11 +75,11 @@ func (in *tableSelection) hasMatch(pattern string, isDead bool) bool {
 
 // mayBeQueue reports whether a group has jobs if it is named, although it may be listed as dead letters.
 func (in *tableSelection) mayBeQueue(group string) bool {
-	return tablejobs.Filter{Groups: in.filter.Groups, Queues: []string{group}}.Scope(group, sqlq.JobReady).Covered != tablejobs.NoRows
+	return action.Filter{Groups: in.filter.Groups, Queues: []string{group}}.Scope(group, sqlq.JobReady).Covered != action.NoRows
 }
 
 // tableQueues returns the queues of a table that -queue selects, or all without that flag.
-func (s *shell) tableQueues(ctx context.Context, t *sqlBackend, b sqlq.Browser) ([]triage.Group, error) {
+func (s *shell) tableQueues(ctx context.Context, t *sqlBackend, b sqlq.Browser) ([]action.Entry, error) {
 	in, err := s.selectInTable(ctx, t, b, false)
 	if err != nil {
 		return nil, err
@@ -92,23 +88,23 @@ func (s *shell) tableQueues(ctx context.Context, t *sqlBackend, b sqlq.Browser) 
 }
 
 // listedQueues returns the queues that the patterns match.
-func (s *shell) listedQueues(in *tableSelection) (queues []triage.Group) {
+func (s *shell) listedQueues(in *tableSelection) (queues []action.Entry) {
 	for _, g := range in.listed {
-		if in.filter.Names(g.DeadLetter) && g.Kind != tablejobs.KindDead && in.mayBeQueue(g.DeadLetter) {
+		if in.filter.Names(g.DeadLetter) && g.Kind != action.KindDead && in.mayBeQueue(g.DeadLetter) {
 			if _, isListed := in.listed.Find(g.DeadLetter); !isListed {
-				queues = append(queues, triage.Group{TableQueue: sqlq.TableQueue{Name: g.DeadLetter}})
+				queues = append(queues, action.Entry{TableQueue: sqlq.TableQueue{Name: g.DeadLetter}})
 			}
 		}
 		switch name := in.nameOf(g.TableQueue); {
-		case g.Kind == tablejobs.KindDead && in.filter.Names(name):
+		case g.Kind == action.KindDead && in.filter.Names(name):
 			s.warnOfDeadGroup(name)
-			g = tablejobs.Entry{TableQueue: sqlq.TableQueue{Name: name}}
+			g = action.Entry{TableQueue: sqlq.TableQueue{Name: name}}
 		case g.IsPaired, !in.filter.Selects(name):
 			continue
-		case g.Kind == tablejobs.KindUnknown && !in.filter.Names(name):
+		case g.Kind == action.KindUnknown && !in.filter.Names(name):
 			s.note("warning: no consumer of group %q is recorded, so its rows may have finished", name)
 		}
-		queues = append(queues, triage.Group(g))
+		queues = append(queues, g)
 	}
 	return queues
 }

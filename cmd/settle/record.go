@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/steplog"
-	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -64,7 +64,7 @@ func recordOf(job *sqlq.Job) jobRecord {
 // deadJob returns a dead letter as a job. The job is zero if the server keeps no record of it.
 func deadJob(ctx context.Context, srv server, dlq string, l *deadletter.Letter) *sqlq.Job {
 	if t, ok := srv.(*sqlBackend); ok && t.loaded && t.table.History != "" {
-		if q, err := t.queue(ctx, cmp.Or(l.To, triage.UnknownOrigin)); err == nil {
+		if q, err := t.queue(ctx, cmp.Or(l.To, action.UnknownOrigin)); err == nil {
 			if job, err := q.Job(ctx, l.ID, dlq); err == nil && job.Status == sqlq.JobDead {
 				return &job
 			}

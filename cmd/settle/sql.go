@@ -11,8 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -40,7 +39,7 @@ const outboxPrefix = "outbox:"
 const tablePrefix = "table:"
 
 // deadSuffix, appended to a queue's name, is the conventional name of its dead-letter queue.
-const deadSuffix = tablejobs.DeadSuffix
+const deadSuffix = action.DeadSuffix
 
 // tableNotFound is the Reason of the error for a missing queue table.
 const tableNotFound = "table not found"
@@ -181,12 +180,12 @@ func (t *sqlBackend) dead(ctx context.Context, dlq, from string) (deadletter.Que
 	if origin == "" && strings.HasPrefix(dlq, tablePrefix) {
 		return nil, usageErrorf("a dead-letter table can hold several queues; add -from QUEUE")
 	}
-	q, err := t.queue(ctx, cmp.Or(origin, triage.UnknownOrigin))
+	q, err := t.queue(ctx, cmp.Or(origin, action.UnknownOrigin))
 	if err != nil {
 		return nil, err
 	}
-	if origin == "" || origin == triage.UnknownOrigin {
-		return triage.WithoutOrigin(q.DeadLetters(dlq), fmt.Sprintf("%s: table %q: dead letters %q", t.db.Dialect.Name(), t.table.Name, dlq)), nil
+	if origin == "" || origin == action.UnknownOrigin {
+		return action.WithoutOrigin(q.DeadLetters(dlq), fmt.Sprintf("%s: table %q: dead letters %q", t.db.Dialect.Name(), t.table.Name, dlq)), nil
 	}
 	return q.DeadLetters(dlq), nil
 }

@@ -109,7 +109,7 @@ func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport
 		recorded, err = r.ctl.Sources(ctx)
 		r.fail(err)
 	}
-	queues, others, err := triage.TableQueues(ctx, &triage.Directory{Control: r.ctl}, found.Tables, r.fleet.Queues)
+	queues, others, err := triage.TableQueues(ctx, triage.NewDirectory(r.ctl), found.Tables, r.fleet.Queues)
 	r.fail(err)
 	for _, name := range others {
 		r.skip("%s: no consumer is known, and its rows may be finished jobs or dead letters", name)

@@ -84,7 +84,7 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	if o.Control != nil && !o.ReadOnly {
 		background.Go(func() {
 			ctl.RecordBacklog(running, func(ctx context.Context) []control.Watched {
-				queues, _, _ := triage.TableQueues(ctx, &triage.Directory{Control: ctl}, o.Tables, nil) // the pages show the errors
+				queues, _, _ := triage.TableQueues(ctx, triage.NewDirectory(ctl), o.Tables, nil) // the pages show the errors
 				onBroker, _ := watch.list(ctx)
 				return append(queues, onBroker...)
 			})

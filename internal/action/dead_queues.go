@@ -3,12 +3,9 @@ package action
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
-	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -38,12 +35,12 @@ func (t *Table) DeadQueues(ctx context.Context) (all []DeadQueue, skipped []Skip
 		queue := t.Groups.QueueOf(g.Name)
 		rows := deadRows{Queue: t.deadLetters(queue, g.Name)}
 		switch scope := f.Scope(g.Name, sqlq.JobDead); {
-		case scope.Skipped&g.Rows != tablejobs.NoRows:
+		case scope.Skipped&g.Rows != NoRows:
 			skipped = append(skipped, Skip{Group: g.Name, Reason: scope.Reason})
 			continue
-		case scope.Covered&g.Rows == tablejobs.NoRows:
+		case scope.Covered&g.Rows == NoRows:
 			continue
-		case scope.Covered != tablejobs.AllRows:
+		case scope.Covered != AllRows:
 			if rows.only, err = t.deadIDs(ctx, f, g.Name); err != nil {
 				return nil, nil, err
 			}
@@ -55,7 +52,7 @@ func (t *Table) DeadQueues(ctx context.Context) (all []DeadQueue, skipped []Skip
 }
 
 // deadIDs returns the dead letters of a group that has jobs too.
-func (t *Table) deadIDs(ctx context.Context, f tablejobs.Filter, group string) (map[string]bool, error) {
+func (t *Table) deadIDs(ctx context.Context, f Filter, group string) (map[string]bool, error) {
 	f.Queues = []string{group}
 	parts, _, err := t.reader().Select(ctx, f)
 	ids := make(map[string]bool)
@@ -82,8 +79,7 @@ func (t *Table) deadLetters(queue, group string) deadletter.Queue {
 	if queue != group && !t.isShared(group) {
 		return t.queue(queue).(deadletter.Source).DeadLetters(group)
 	}
-	letters := t.Jobs.WithQueue(triage.UnknownOrigin).(deadletter.Source).DeadLetters(group)
-	return triage.WithoutOrigin(letters, fmt.Sprintf("%s: dead letters", t.Jobs.WithQueue(group).Name()))
+	return deadGroup{Browser: t.Jobs.WithQueue(group)}.DeadLetters(group)
 }
 
 // deadRows is rows of a group that stored facts show to be dead letters, whatever else the group holds.

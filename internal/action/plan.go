@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -46,7 +45,7 @@ type Plan struct {
 
 	// Causes, and the sample in Jobs or Letters, are set by a Review. The dead letters of a Table are in Jobs.
 	Causes  Tally
-	Jobs    []tablejobs.Job
+	Jobs    []Job
 	Letters []*deadletter.Letter
 	Bounds  Bounds
 
@@ -61,7 +60,7 @@ type Plan struct {
 
 // part is the selected rows of one group.
 type part struct {
-	tablejobs.Part
+	Part
 	stay sqlq.JobState
 }
 

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -77,7 +76,7 @@ func (p *Plan) findRows(ctx context.Context) error {
 }
 
 // add selects rows of one group.
-func (f *finder) add(found tablejobs.Part, stay sqlq.JobState) {
+func (f *finder) add(found Part, stay sqlq.JobState) {
 	if found.IDs = unseen(f.seen, found.IDs); len(found.IDs) == 0 {
 		return
 	}
@@ -99,8 +98,8 @@ func (f *finder) add(found tablejobs.Part, stay sqlq.JobState) {
 }
 
 // addJob selects a row that has been read.
-func (f *finder) addJob(job tablejobs.Job, stay sqlq.JobState) {
-	found := tablejobs.Part{IDs: []string{job.ID}}
+func (f *finder) addJob(job Job, stay sqlq.JobState) {
+	found := Part{IDs: []string{job.ID}}
 	if f.selection.Table != nil {
 		found.Queue = job.Queue
 		found.Group = job.Group
@@ -120,7 +119,7 @@ func (f *finder) addJob(job tablejobs.Job, stay sqlq.JobState) {
 func (f *finder) lookUp(ctx context.Context, scans []scan) error {
 	s := f.selection
 	if s.Within != nil && len(scans) == 1 { // the change checks their state
-		f.add(tablejobs.Part{IDs: s.IDs}, scans[0].stay)
+		f.add(Part{IDs: s.IDs}, scans[0].stay)
 		return nil
 	}
 	for _, id := range s.IDs {
@@ -133,7 +132,7 @@ func (f *finder) lookUp(ctx context.Context, scans []scan) error {
 		case i < 0:
 			err = stateError(job.Status)
 		default:
-			f.addJob(tablejobs.Job{Job: job}, scans[i].stay)
+			f.addJob(Job{Job: job}, scans[i].stay)
 			continue
 		}
 		f.LeftOut = append(f.LeftOut, Refusal{ID: id, Skipped: true, Err: err})
@@ -191,21 +190,21 @@ func (f *finder) searchIn(ctx context.Context, filter sqlq.JobFilter, stay sqlq.
 }
 
 // firstPage returns up to maxIDs of the rows that match a filter.
-func (s Selection) firstPage(ctx context.Context, f sqlq.JobFilter, preview int) (tablejobs.Page, error) {
+func (s Selection) firstPage(ctx context.Context, f sqlq.JobFilter, preview int) (Page, error) {
 	preview = max(preview, 1)
 	if s.Table != nil {
 		return s.Table.reader().Page(ctx, s.tableFilter(f), "", maxIDs, preview)
 	}
 	found, err := s.Queue.Jobs(ctx, sqlq.JobQuery{JobFilter: f, Limit: maxIDs, Preview: preview, Timeout: firstPageTime})
-	page := tablejobs.Page{Next: found.Next, AsOf: found.AsOf}
+	page := Page{Next: found.Next, AsOf: found.AsOf}
 	for _, job := range found.Jobs {
-		page.Jobs = append(page.Jobs, tablejobs.Job{Job: job})
+		page.Jobs = append(page.Jobs, Job{Job: job})
 	}
 	return page, err
 }
 
 // selectAll returns the IDs of all rows that match a filter.
-func (s Selection) selectAll(ctx context.Context, f sqlq.JobFilter) ([]tablejobs.Part, []Skip, error) {
+func (s Selection) selectAll(ctx context.Context, f sqlq.JobFilter) ([]Part, []Skip, error) {
 	queue := s.Queue
 	if t := s.Table; t != nil {
 		queue = t.Jobs
@@ -217,7 +216,7 @@ func (s Selection) selectAll(ctx context.Context, f sqlq.JobFilter) ([]tablejobs
 		}
 	}
 	ids, err := queue.SelectJobs(ctx, f)
-	return []tablejobs.Part{{Queue: queue.Table().Name, IDs: ids}}, nil, err
+	return []Part{{Queue: queue.Table().Name, IDs: ids}}, nil, err
 }
 
 // stateReader is a queue of package sqlq. It reads the rows of any group of its table.

@@ -15,7 +15,6 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
-	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -53,7 +52,7 @@ func (s site) count(where string) int {
 }
 
 func (s site) table() *action.Table {
-	d := triage.Directory{Consumers: []triage.Consumer{{Jobs: s.queue, DeadLetter: "a.dead"}, {Jobs: s.queue.WithQueue("b"), DeadLetter: "b.dead"}}}
+	d := action.Directory{Consumers: []action.Consumer{{Jobs: s.queue, DeadLetter: "a.dead"}, {Jobs: s.queue.WithQueue("b"), DeadLetter: "b.dead"}}}
 	return &action.Table{Jobs: s.queue, Groups: d.Groups(s.Context(), s.queue)}
 }
 
@@ -206,7 +205,7 @@ func TestPlan_SelectsDeadLettersByAPatternOfTheirCause(t *testing.T) {
 func TestPlan_ReportsASharedGroupThatItSkips(t *testing.T) {
 	s := newSite(t)
 	s.addDead(1, "timeout")
-	d := triage.Directory{Consumers: []triage.Consumer{{Jobs: s.queue, DeadLetter: "a.dead"}, {Jobs: s.queue.WithQueue("b"), DeadLetter: "a.dead"}}}
+	d := action.Directory{Consumers: []action.Consumer{{Jobs: s.queue, DeadLetter: "a.dead"}, {Jobs: s.queue.WithQueue("b"), DeadLetter: "a.dead"}}}
 	sel := s.letters(true)
 	sel.Table = &action.Table{Jobs: s.queue, Groups: d.Groups(t.Context(), s.queue), Queues: []string{"b*"}}
 	p := s.plan(sel, action.Delete, nil)
@@ -256,7 +255,7 @@ func TestLetterFilter_MatchesThePartsOfACauseInOrder(t *testing.T) {
 	assert.True(t, matches("a long c…", "a long cause, and more"))
 	assert.True(t, matches("", ""))
 	assert.False(t, matches("order …: timeout", "order 10031: refused"))
-	assert.False(t, matches("order … timeout", "timeout of order 10031"))
+	assert.False(t, matches("order …timeout", "timeout of order 10031"))
 }
 
 func TestApply_EarlyEndCountsNoIDAsMissing(t *testing.T) {

@@ -3,6 +3,10 @@
 // A tool parses its input into a [Selection], shows the user a [Plan], and calls [Plan.Apply]. A selection
 // covers one queue of a table, one dead-letter queue of any backend, or many queues of a table. The package
 // knows no flag and no request.
+//
+// Across queues, a [Directory] collects what is recorded about the groups of a table, [Filter.Scope] decides
+// which of their rows a pattern covers, and a [Reader] finds those rows. The engine and package control
+// implement Reader and [Registry], so this package imports neither.
 package action
 
 import (

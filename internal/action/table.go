@@ -1,16 +1,15 @@
 package action
 
 import (
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // Table is many queues of a table. One without a Group column has a single queue, with the name of the table.
 type Table struct {
-	// Jobs is any queue of the table. It must be a [tablejobs.Source].
+	// Jobs is any queue of the table. It must be a [Source].
 	Jobs sqlq.Browser
 	// Groups says what the groups of the table hold.
-	Groups tablejobs.Groups
+	Groups Groups
 	// Queues has patterns of queues. Without any, all queues match.
 	Queues []string
 	// Consumers has the queues that this process consumes, by name. Their SQL may differ from that of Jobs.
@@ -20,10 +19,7 @@ type Table struct {
 	DeadTables []sqlq.TableQueue
 }
 
-// Skip is a group that a pattern matches, but that a plan does not cover.
-type Skip = tablejobs.Skip
-
-func (t *Table) reader() tablejobs.Reader { return tablejobs.ReaderOf(t.Jobs) }
+func (t *Table) reader() Reader { return ReaderOf(t.Jobs) }
 
 func (t *Table) queue(name string) sqlq.Browser {
 	if q, ok := t.Consumers[name]; ok {
@@ -43,12 +39,12 @@ func (t *Table) NameOf(queue, group string) string {
 	return queue
 }
 
-func (t *Table) filter() tablejobs.Filter {
-	return tablejobs.Filter{Groups: t.Groups, Queues: t.Queues}
+func (t *Table) filter() Filter {
+	return Filter{Groups: t.Groups, Queues: t.Queues}
 }
 
 // tableFilter returns the rows of Table that a change covers among those of a filter.
-func (s Selection) tableFilter(jobs sqlq.JobFilter) tablejobs.Filter {
+func (s Selection) tableFilter(jobs sqlq.JobFilter) Filter {
 	f := s.Table.filter()
 	f.JobFilter = jobs
 	f.Since = s.Since

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settlemem"
@@ -33,7 +33,7 @@ func TestReleasedControl_KeepsTheUsesOfQueues(t *testing.T) {
 			f := loadNamed(t, kind, "app-f1d89a7a", 20)
 			ctl := control.New(f.db, control.Options{Logger: sqltest.Quiet})
 			orders := engine.NewQueue(f.db.Database(), sqlq.Jobs("jobs", "orders"))
-			directory := triage.Directory{Control: ctl}
+			directory := triage.NewDirectory(ctl)
 			groups := directory.Groups(t.Context(), orders)
 			require.NoError(t, directory.Err)
 			assert.Equal(t, []string{"orders"}, groups.Owners["prüfung"])
@@ -47,7 +47,7 @@ func TestReleasedControl_KeepsTheUsesOfQueues(t *testing.T) {
 			stop := start(t, rt.Run)
 			defer stop()
 			require.EventuallyWithT(t, func(c *assert.CollectT) {
-				uses, err := tablejobs.UsesOf(t.Context(), ctl)
+				uses, err := action.UsesOf(t.Context(), ctl)
 				require.NoError(c, err)
 				var deadLetters []string
 				for _, use := range uses {

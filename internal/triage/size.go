@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -41,11 +41,11 @@ func countOf(counts []sqlq.JobCount, state sqlq.JobState) sqlq.JobCount {
 
 // estimate counts the backlog of a source. The result is 0, or else not less than the counted jobs.
 func estimate(ctx context.Context, source any, withDelayed bool, counted, running int) (int, error) {
-	table, ok := source.(tablejobs.Source)
+	table, ok := source.(action.Source)
 	if !ok {
 		return 0, nil
 	}
-	counter, ok := table.TableJobs().(tablejobs.BacklogCounter)
+	counter, ok := table.TableJobs().(action.BacklogCounter)
 	if !ok {
 		return 0, nil
 	}

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -39,7 +39,9 @@ func surveyRuntime(ctx context.Context, ctl *control.Control, facts Facts, f con
 		s.late = append(s.late, late...)
 	}
 	tables, consumers, own := tablesOf(facts.Runtime)
-	queues, _, err := TableQueues(ctx, &Directory{Control: ctl, Consumers: consumers}, slices.Collect(maps.Values(tables)), f.Queues)
+	directory := NewDirectory(ctl)
+	directory.Consumers = consumers
+	queues, _, err := TableQueues(ctx, directory, slices.Collect(maps.Values(tables)), f.Queues)
 	for _, q := range queues {
 		name := control.NameOf(q.Source)
 		_, current := facts.Depths[name]
@@ -77,14 +79,14 @@ func (s *survey) hideHealthy(f *control.Fleet, before control.Fleet) {
 
 // tablesOf returns the tables of rt that can hold several queues, by name, and its subscriptions to
 // them. own has the names of its queues and their dead-letter groups.
-func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, consumers []Consumer, own map[string]bool) {
+func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, consumers []action.Consumer, own map[string]bool) {
 	tables = make(map[string]sqlq.Browser)
 	own = make(map[string]bool)
 	for _, sub := range rt.Subscriptions() {
 		own[sub.Status().Place.ControlName()] = true
 		if b, ok := sub.Source().(sqlq.Browser); ok && b.Table().GroupValue != "" {
 			tables[control.NameOf(b.WithQueue(""))] = b
-			consumers = append(consumers, Consumer{b, sub.DeadLetter()})
+			consumers = append(consumers, action.Consumer{b, sub.DeadLetter()})
 			own[control.NameOf(b.WithQueue(sub.DeadLetter()))] = true
 		}
 	}
@@ -93,21 +95,21 @@ func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, consumers []C
 
 // TableQueues returns the queues of the tables that have rows or were reported, and the first error. others
 // has the control names of the groups with rows that are not queues, unless they are a queue's DeadLetter.
-func TableQueues(ctx context.Context, d *Directory, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, others []string, err error) {
+func TableQueues(ctx context.Context, d *action.Directory, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, others []string, err error) {
 	for _, b := range tables {
 		groups, failed := d.List(ctx, b)
 		err = cmp.Or(err, failed)
 		for _, q := range reported {
 			_, name, _ := strings.Cut(q.Name, "/")
-			if control.NameOf(b.WithQueue(name)) == q.Name && !slices.ContainsFunc(groups, func(g Group) bool { return g.Name == name }) {
-				groups = append(groups, Group{TableQueue: sqlq.TableQueue{Name: name}})
+			if control.NameOf(b.WithQueue(name)) == q.Name && !slices.ContainsFunc(groups, func(g action.Entry) bool { return g.Name == name }) {
+				groups = append(groups, action.Entry{TableQueue: sqlq.TableQueue{Name: name}})
 			}
 		}
 		for _, g := range groups {
 			jobs := b.WithQueue(g.Name)
 			switch source, ok := jobs.(settle.DepthSource); {
 			case g.IsPaired:
-			case g.Kind != tablejobs.KindQueue:
+			case g.Kind != action.KindQueue:
 				others = append(others, control.NameOf(jobs))
 			case ok:
 				all = append(all, control.Watched{Source: source, DeadLetter: g.DeadLetter})

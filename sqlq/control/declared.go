@@ -5,14 +5,14 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // This file records the queues of a table that an app only enqueues to.
 
-// declaredParent has a row with the tablejobs.Declared of each such queue.
+// declaredParent has a row with the action.Declared of each such queue.
 const declaredParent = "declared"
 
 var declareTask = outage.Task{
@@ -29,7 +29,7 @@ func (c *Control) declare(ctx context.Context, queues []sqlq.Browser) error {
 	for _, q := range queues {
 		t := q.Table()
 		if id := digest(NameOf(q)); snap.rows[id].revision == 0 {
-			missing[id] = []any{declaredParent, id, newRevision(), int64(0), encodeASCII(tablejobs.Declared{Schema: t.Schema, Table: t.Name, Group: t.GroupValue})}
+			missing[id] = []any{declaredParent, id, newRevision(), int64(0), encodeASCII(action.Declared{Schema: t.Schema, Table: t.Name, Group: t.GroupValue})}
 		}
 	}
 	var rows [][]any

@@ -8,26 +8,26 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // This file records the groups that consumers fill, so that other processes do not count those as queues.
 
-// usesParent has a row for each queue of a table whose tablejobs.Use is not the usual one.
+// usesParent has a row for each queue of a table whose action.Use is not the usual one.
 const usesParent = "uses"
 
 // useRegistry lets the app, the web UI and the command reach the records of groups.
-type useRegistry = tablejobs.Registry
+type useRegistry = action.Registry
 
 var useTask = outage.Task{
 	Name: "recording a queue's dead-letter group", Effect: "other processes may count its rows as waiting jobs", Once: true,
 }
 
 func (c *Control) newRegistry() useRegistry {
-	return tablejobs.NewRegistry(tablejobs.RegistryStore{
-		Uses: readerOf[tablejobs.Use](c, usesParent), Declared: readerOf[tablejobs.Declared](c, declaredParent), Declare: c.declare,
+	return action.NewRegistry(action.RegistryStore{
+		Uses: readerOf[action.Use](c, usesParent), Declared: readerOf[action.Declared](c, declaredParent), Declare: c.declare,
 	})
 }
 
@@ -56,7 +56,7 @@ func (r *registration) encodedUse() (state string, ok bool) {
 	if !ok || q.Table().Group == "" {
 		return "", false
 	}
-	use := tablejobs.Use{Queue: r.member.Queue, MovesRows: tablejobs.MovesRows(q.Table())}
+	use := action.Use{Queue: r.member.Queue, MovesRows: action.MovesRows(q.Table())}
 	if dead := sub.DeadLetter(); dead != q.Table().GroupValue+".dead" && !strings.HasPrefix(dead, "table:") {
 		use.DeadLetter = dead
 	}

@@ -3,7 +3,7 @@ package engine
 import (
 	"context"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admin"
 )
@@ -50,7 +50,7 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 }
 
 // TableJobs returns a reader for the jobs of all queues in the table. It is meant for package settleui.
-func (q *Queue) TableJobs() tablejobs.Reader { return admin.TableJobs{Queue: q.admin} }
+func (q *Queue) TableJobs() action.Reader { return admin.TableJobs{Queue: q.admin} }
 
 // WithQueue implements [sqlq.Browser].
 func (q *Queue) WithQueue(name string) sqlq.Browser { return q.sibling(name) }

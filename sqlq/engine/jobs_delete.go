@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admin"
 )
@@ -37,6 +37,6 @@ func (q *Queue) DeleteJobsIn(ctx context.Context, tx Execer, f sqlq.JobFilter) (
 
 // DeleteTableJobs is like [Queue.DeleteJobs] for all queues of the table, or like [Queue.DeleteJobsIn] if tx is
 // not nil. It is meant for package app.
-func (q *Queue) DeleteTableJobs(ctx context.Context, tx Execer, f sqlq.JobFilter, groups tablejobs.Groups) (sqlq.JobResult, error) {
+func (q *Queue) DeleteTableJobs(ctx context.Context, tx Execer, f sqlq.JobFilter, groups action.Groups) (sqlq.JobResult, error) {
 	return q.admin.DeleteJobs(ctx, admin.Deletion{Filter: f, Tx: tx, Table: &groups})
 }

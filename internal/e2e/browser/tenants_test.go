@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -93,7 +93,7 @@ func openTenants(t *testing.T, n int) (url string) {
 	return server.URL
 }
 
-var deadLetters = tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}}
+var deadLetters = action.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}}
 
 // inspect checks the current page, and saves a screenshot if SETTLE_PAGE_SHOTS names a directory.
 func (tab *tab) inspect(name string) {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -48,7 +48,7 @@ func browseWaiting(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.NoError(t, err)
 		assert.ElementsMatch(t, want, selected, "%+v", test.filter)
 
-		whole := tablejobs.Filter{JobFilter: test.filter, Queues: []string{"main"}}
+		whole := action.Filter{JobFilter: test.filter, Queues: []string{"main"}}
 		assert.ElementsMatch(t, want, selectInTable(t, q, whole), "%+v", test.filter)
 		page, err := q.TableJobs().Page(t.Context(), whole, "", 10, 0)
 		require.NoError(t, err)
@@ -70,7 +70,7 @@ func browseWaiting(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.Equal(t, []string{"running"}, allJobs(t, q, inState(sqlq.JobUnfinished)))
 }
 
-func selectInTable(t *testing.T, q *engine.Queue, f tablejobs.Filter) (ids []string) {
+func selectInTable(t *testing.T, q *engine.Queue, f action.Filter) (ids []string) {
 	t.Helper()
 	parts, _, err := q.TableJobs().Select(t.Context(), f)
 	require.NoError(t, err)
@@ -98,7 +98,7 @@ func browseMoving(t *testing.T, db *engine.Database, table sqlq.Table) {
 		selected, err := q.SelectJobs(t.Context(), waiting)
 		require.NoError(t, err)
 		assert.Equal(t, len(ids), len(selected))
-		assert.Equal(t, len(ids), len(selectInTable(t, q, tablejobs.Filter{JobFilter: waiting, Queues: []string{"main"}})))
+		assert.Equal(t, len(ids), len(selectInTable(t, q, action.Filter{JobFilter: waiting, Queues: []string{"main"}})))
 	}
 	require.NoError(t, <-moved)
 }

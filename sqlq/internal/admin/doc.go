@@ -28,7 +28,7 @@
 //     serves, such as a job type, is applied to one window at a time. A rare match thus never makes a
 //     statement long, and the position advances even if nothing matches.
 //   - A survey is what one call has read about all groups of a table (jobs_table_survey.go). It counts each
-//     group's rows, up to a limit. Package tablejobs decides which rows of a group are covered or skipped.
+//     group's rows, up to a limit. Package action decides which rows of a group are covered or skipped.
 //     A list of all queues then reads the covered groups as one stream, by descending id
 //     (jobs_table.go). A selection for an action reads one group after the other (jobs_table_select.go).
 //

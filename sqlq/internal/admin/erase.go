@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -242,7 +242,7 @@ func (rows erasedRows) find(id any) *erasedRow {
 
 // inGroups returns the condition that a row t may be deleted, and its parameters. It may be empty.
 func (e *erasure) inGroups() (string, schema.Args) {
-	s := newTableSQL(e.l, tablejobs.Filter{})
+	s := newTableSQL(e.l, action.Filter{})
 	if len(e.groups) == 0 || !e.l.Has(schema.RoleGroup) {
 		return "", s.args
 	}

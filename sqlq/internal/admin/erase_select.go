@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -25,7 +25,7 @@ type Deletion struct {
 	Tx driver.Execer
 	// Table, if not nil, extends the call to all queues of the table. It is what is known of their groups.
 	// The keys of its Owners include the dead-letter tables.
-	Table *tablejobs.Groups
+	Table *action.Groups
 }
 
 // DeleteJobs deletes the jobs that match a filter.
@@ -71,7 +71,7 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult,
 	case f.State == "":
 		err = run(q, sqlq.JobChange{DeadLetter: firstOf(deadGroups)}, walk)
 	case d.Table != nil:
-		var parts []tablejobs.Part
+		var parts []action.Part
 		parts, skipped, err = q.selectInTable(ctx, f, *d.Table)
 		for i := 0; err == nil && i < len(parts); i++ {
 			part := parts[i]
@@ -116,7 +116,7 @@ func (q *Queue) deadLettersOf(d Deletion) (groups, tables []string) {
 			names = append(names, name)
 		}
 	case names[0] == "" && q.table.Group != "":
-		names[0] = q.table.GroupValue + tablejobs.DeadSuffix
+		names[0] = q.table.GroupValue + action.DeadSuffix
 	}
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
@@ -133,8 +133,8 @@ func (q *Queue) deadLettersOf(d Deletion) (groups, tables []string) {
 
 // selectInTable selects the jobs of all queues in one state. skipped names the groups whose rows may be in
 // that state, although no stored fact says so.
-func (q *Queue) selectInTable(ctx context.Context, f sqlq.JobFilter, groups tablejobs.Groups) (parts []tablejobs.Part, skipped, err error) {
-	parts, skips, err := TableJobs{Queue: q}.Select(ctx, tablejobs.Filter{JobFilter: f, Groups: groups, Changes: true})
+func (q *Queue) selectInTable(ctx context.Context, f sqlq.JobFilter, groups action.Groups) (parts []action.Part, skipped, err error) {
+	parts, skips, err := TableJobs{Queue: q}.Select(ctx, action.Filter{JobFilter: f, Groups: groups, Changes: true})
 	for _, skip := range skips {
 		skipped = errors.Join(skipped, fmt.Errorf("%s: group %q was skipped, because %s; call DeleteJobs on its queue, or leave State empty", q.name, skip.Group, skip.Reason))
 	}

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -166,9 +166,9 @@ func (j *jobs) countCompleted(ctx context.Context, c *sqlq.JobCount) error {
 	return err
 }
 
-var _ tablejobs.BacklogCounter = TableJobs{}
+var _ action.BacklogCounter = TableJobs{}
 
-// CountBacklog implements [tablejobs.BacklogCounter].
+// CountBacklog implements [action.BacklogCounter].
 func (t TableJobs) CountBacklog(ctx context.Context, withDelayed bool) (n int, complete bool, err error) {
 	q := t.Queue
 	key := fmt.Sprintf("backlog %q %q %q %t", q.table.Schema, q.table.Name, q.table.GroupValue, withDelayed)

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -80,7 +80,7 @@ func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue
 func queuesOf(groups []string) []sqlq.TableQueue {
 	dead := make(map[string]string) // by queue name
 	for _, group := range groups {  // a queue sorts before its dead-letter group
-		if queue, ok := tablejobs.QueueByName(group); ok && dead[queue] == "" {
+		if queue, ok := action.QueueByName(group); ok && dead[queue] == "" {
 			dead[queue] = group
 		} else {
 			dead[group] = ""

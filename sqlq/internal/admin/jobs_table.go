@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/search"
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -19,7 +19,7 @@ import (
 // maxHeads is the most large groups whose first rows fill a page that has stopped early.
 const maxHeads = 50
 
-// TableJobs implements [tablejobs.Reader] for the table of a queue.
+// TableJobs implements [action.Reader] for the table of a queue.
 type TableJobs struct {
 	Queue *Queue
 	// MaxRows is the most rows that a list walks, or counts in one group. The default is maxDepth.
@@ -37,8 +37,8 @@ type tableMatch struct {
 	due   int64 // read only for dead letters
 }
 
-// Page implements [tablejobs.Reader].
-func (t TableJobs) Page(ctx context.Context, f tablejobs.Filter, after string, limit, preview int) (page tablejobs.Page, err error) {
+// Page implements [action.Reader].
+func (t TableJobs) Page(ctx context.Context, f action.Filter, after string, limit, preview int) (page action.Page, err error) {
 	s, scan, err := t.newSearch(ctx, f)
 	if err != nil {
 		return page, err
@@ -55,7 +55,7 @@ func (t TableJobs) Page(ctx context.Context, f tablejobs.Filter, after string, l
 }
 
 // newSearch validates a filter, and returns a search without streams.
-func (t TableJobs) newSearch(ctx context.Context, f tablejobs.Filter) (*survey, *jobSearch, error) {
+func (t TableJobs) newSearch(ctx context.Context, f action.Filter) (*survey, *jobSearch, error) {
 	f.DeadLetter = "any" // every dead-letter group is listed
 	if err := t.Queue.checkState(f.JobFilter); err != nil {
 		return nil, nil, err
@@ -68,7 +68,7 @@ func (t TableJobs) newSearch(ctx context.Context, f tablejobs.Filter) (*survey, 
 	return s, scan, err
 }
 
-func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit, preview int) (page tablejobs.Page, err error) {
+func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit, preview int) (page action.Page, err error) {
 	if page.AsOf, err = s.asOf(ctx); err != nil {
 		return page, err
 	}
@@ -86,7 +86,7 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 	state := s.filter.State
 	page.Skipped = s.skipped()
 	page.Unknown = slices.DeleteFunc(namesOf(s.wanted()), func(name string) bool {
-		return s.filter.Group(name, s.found(name)).Kind != tablejobs.KindUnknown
+		return s.filter.Group(name, s.found(name)).Kind != action.KindUnknown
 	})
 
 	isPlain := !scan.isFiltered() && !s.filter.Changes
@@ -126,12 +126,12 @@ func (s *survey) byID(from position) *stream {
 }
 
 // selected returns the condition that a row t is listed with the groups, of which there is at least one.
-func (s *survey) selected(groups []tablejobs.Group) string {
+func (s *survey) selected(groups []action.Group) string {
 	return allOf(s.inGroups(namesOf(groups)...), s.hasState(groups))
 }
 
 // hasState is like selected for a row t that is known to be in one of the groups.
-func (s *survey) hasState(groups []tablejobs.Group) string {
+func (s *survey) hasState(groups []action.Group) string {
 	return allOf(s.inState(s.filter.State), s.inSets(groups...))
 }
 
@@ -229,7 +229,7 @@ func (s *jobSearch) take(ctx context.Context, rows *stream, n int) (all []tableM
 }
 
 // describe reads the jobs that have matched.
-func (s *survey) describe(ctx context.Context, matches []tableMatch, preview int) (all []tablejobs.Job, err error) {
+func (s *survey) describe(ctx context.Context, matches []tableMatch, preview int) (all []action.Job, err error) {
 	var ids []any
 	groups := make(map[string]string)
 	for _, row := range matches {
@@ -240,7 +240,7 @@ func (s *survey) describe(ctx context.Context, matches []tableMatch, preview int
 	for _, job := range found {
 		if s.filter.State.Includes(job.Status) { // it may have changed since
 			job.Group = groups[job.ID]
-			all = append(all, tablejobs.Job{Job: job, Queue: s.queueOf(job.Group)})
+			all = append(all, action.Job{Job: job, Queue: s.queueOf(job.Group)})
 		}
 	}
 	return all, err

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -16,8 +16,8 @@ import (
 // This file selects the rows of an action across queues, for the web UI and the command. It reads the
 // index ranges of one group after the other, so completed jobs do not slow down a selection of others.
 
-// Select implements [tablejobs.Reader].
-func (t TableJobs) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Part, []tablejobs.Skip, error) {
+// Select implements [action.Reader].
+func (t TableJobs) Select(ctx context.Context, f action.Filter) ([]action.Part, []action.Skip, error) {
 	s, scan, err := t.newSearch(ctx, f)
 	if err != nil {
 		return nil, nil, err
@@ -62,7 +62,7 @@ func (s *survey) selectAll(ctx context.Context, scan *jobSearch) (all []tableMat
 }
 
 // selectIn returns the matches in one group.
-func (s *survey) selectIn(ctx context.Context, g tablejobs.Group) (all []tableMatch, err error) {
+func (s *survey) selectIn(ctx context.Context, g action.Group) (all []tableMatch, err error) {
 	state := s.filter.State
 	l := *s.grouped
 	l.GroupValue = g.Name
@@ -97,9 +97,9 @@ func (s *survey) selectIn(ctx context.Context, g tablejobs.Group) (all []tableMa
 }
 
 // partsOf sorts matches by group and id, so that copies of the jobs keep their order.
-func (s *survey) partsOf(matches []tableMatch) (parts []tablejobs.Part) {
+func (s *survey) partsOf(matches []tableMatch) (parts []action.Part) {
 	slices.SortFunc(matches, func(a, b tableMatch) int { return schema.CompareIDs(a.id, b.id) })
-	byGroup := make(map[string]tablejobs.Part)
+	byGroup := make(map[string]action.Part)
 	for _, row := range matches {
 		part := byGroup[row.group]
 		part.IDs = append(part.IDs, schema.IDText(row.id))

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -25,7 +25,7 @@ type tableSQL struct {
 	params       map[string]string // the expression for each group that has a parameter
 }
 
-func newTableSQL(grouped *schema.Layout, f tablejobs.Filter) *tableSQL {
+func newTableSQL(grouped *schema.Layout, f action.Filter) *tableSQL {
 	flat := *grouped
 	flat.Group = ""
 	s := &tableSQL{grouped: grouped, flat: &flat, d: schema.DialectOf(grouped), since: f.Since, until: f.Until, params: make(map[string]string)}
@@ -186,10 +186,10 @@ func (s *tableSQL) inState(state sqlq.JobState) string {
 
 // inSets returns the condition that a row t of one of the groups is among that group's Rows. It is empty if
 // the groups alone decide that.
-func (s *tableSQL) inSets(groups ...tablejobs.Group) string {
+func (s *tableSQL) inSets(groups ...action.Group) string {
 	var conditions []string
-	for _, set := range []tablejobs.Rows{tablejobs.Marked, tablejobs.Unmarked} {
-		names := namesOf(slices.DeleteFunc(slices.Clone(groups), func(g tablejobs.Group) bool { return g.Rows != set }))
+	for _, set := range []action.Rows{action.Marked, action.Unmarked} {
+		names := namesOf(slices.DeleteFunc(slices.Clone(groups), func(g action.Group) bool { return g.Rows != set }))
 		if len(names) > 0 {
 			conditions = append(conditions, fmt.Sprintf("(NOT (%s) OR %s = %d)", s.inGroups(names...), s.rowSet(), set))
 		}
@@ -197,15 +197,15 @@ func (s *tableSQL) inSets(groups ...tablejobs.Group) string {
 	return allOf(conditions...)
 }
 
-// rowSet returns an expression for the [tablejobs.Rows] of an unfinished row t. A row that is new, delayed or
+// rowSet returns an expression for the [action.Rows] of an unfinished row t. A row that is new, delayed or
 // in flight is not marked, because a redrive by a process without the job record leaves the final state behind.
 func (s *tableSQL) rowSet() string {
 	l := s.flat
 	if !l.Has(schema.RoleFinalState) {
-		return strconv.Itoa(int(tablejobs.Unmarked))
+		return strconv.Itoa(int(action.Unmarked))
 	}
 	unmarked := append([]string{fmt.Sprintf("COALESCE(%s, '') <> '%s'", s.column(schema.RoleFinalState), sqlq.FinalDead)}, liveConditions(l)...)
-	return fmt.Sprintf("CASE WHEN %s THEN %d ELSE %d END", strings.Join(unmarked, " OR "), tablejobs.Unmarked, tablejobs.Marked)
+	return fmt.Sprintf("CASE WHEN %s THEN %d ELSE %d END", strings.Join(unmarked, " OR "), action.Unmarked, action.Marked)
 }
 
 // firstOrRetry returns an expression that is 2 if a row t has spent an attempt, and otherwise 1.

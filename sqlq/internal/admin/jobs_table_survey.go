@@ -11,7 +11,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -30,7 +30,7 @@ const everyRow = math.MaxInt
 type survey struct {
 	*jobs // its layout is tableSQL.flat
 	*tableSQL
-	filter  tablejobs.Filter
+	filter  action.Filter
 	maxRows int
 
 	names   []string              // of the groups, sorted
@@ -41,12 +41,12 @@ type survey struct {
 // rowClass is the unfinished rows of a group that are alike.
 type rowClass struct {
 	state, attempt, inPeriod int64
-	set                      tablejobs.Rows
+	set                      action.Rows
 	n                        int
 }
 
-// Survey implements [tablejobs.Reader].
-func (t TableJobs) Survey(ctx context.Context, f tablejobs.Filter) (groups []tablejobs.Group, err error) {
+// Survey implements [action.Reader].
+func (t TableJobs) Survey(ctx context.Context, f action.Filter) (groups []action.Group, err error) {
 	s, err := t.newSurvey(ctx, f)
 	if err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ func (t TableJobs) Survey(ctx context.Context, f tablejobs.Filter) (groups []tab
 	return groups, err
 }
 
-func (t TableJobs) newSurvey(ctx context.Context, f tablejobs.Filter) (*survey, error) {
+func (t TableJobs) newSurvey(ctx context.Context, f action.Filter) (*survey, error) {
 	q := t.Queue
 	m, err := q.messages(ctx, q.reader(), "")
 	switch {
@@ -109,7 +109,7 @@ func (s *survey) readRest(ctx context.Context) error {
 	state := s.filter.State
 	unsure := slices.DeleteFunc(slices.Clone(s.names), func(group string) bool {
 		scope := s.filter.Scope(group, state)
-		isMissing := func(rows tablejobs.Rows) bool { return rows != tablejobs.NoRows && !s.has(group, rows, state) }
+		isMissing := func(rows action.Rows) bool { return rows != action.NoRows && !s.has(group, rows, state) }
 		return !s.partial[group] || !isMissing(scope.Covered) && !isMissing(scope.Skipped)
 	})
 	return s.readClasses(ctx, unsure, everyRow)
@@ -150,7 +150,7 @@ func (s *survey) readClasses(ctx context.Context, groups []string, limit int) er
 		var hold, set int64
 		var c rowClass
 		err := rows.Scan(&group, &c.state, &c.attempt, &hold, &set, &c.inPeriod, &c.n)
-		c.set = tablejobs.Rows(set)
+		c.set = action.Rows(set)
 		read[group] += c.n
 		if hold == 0 || !IsInternalName(group) {
 			found[group] = append(found[group], c)
@@ -204,7 +204,7 @@ func (s *survey) firstRows(fields string, groups []string, limit int, last bool)
 }
 
 // found returns the sets of a group of which a row was read.
-func (s *survey) found(group string) (rows tablejobs.Rows) {
+func (s *survey) found(group string) (rows action.Rows) {
 	for _, c := range s.classes[group] {
 		rows |= c.set
 	}
@@ -212,44 +212,44 @@ func (s *survey) found(group string) (rows tablejobs.Rows) {
 }
 
 // has reports whether a row of a group was read that is in a set. Any group may have completed jobs.
-func (s *survey) has(group string, rows tablejobs.Rows, state sqlq.JobState) bool {
-	return rows&s.found(group) != tablejobs.NoRows || rows != tablejobs.NoRows && state == sqlq.JobCompleted
+func (s *survey) has(group string, rows action.Rows, state sqlq.JobState) bool {
+	return rows&s.found(group) != action.NoRows || rows != action.NoRows && state == sqlq.JobCompleted
 }
 
 // covered returns the groups that the filter covers in a state, each with the Rows that it covers.
-func (s *survey) covered(state sqlq.JobState) (groups []tablejobs.Group) {
+func (s *survey) covered(state sqlq.JobState) (groups []action.Group) {
 	for _, name := range s.names {
 		if rows := s.filter.Scope(name, state).Covered; s.has(name, rows, state) {
-			groups = append(groups, tablejobs.Group{Name: name, Rows: rows})
+			groups = append(groups, action.Group{Name: name, Rows: rows})
 		}
 	}
 	return groups
 }
 
 // skipped returns the groups in which the filter leaves out rows.
-func (s *survey) skipped() (all []tablejobs.Skip) {
+func (s *survey) skipped() (all []action.Skip) {
 	for _, name := range s.names {
-		isInternal := IsInternalName(name) && s.found(name) == tablejobs.NoRows
+		isInternal := IsInternalName(name) && s.found(name) == action.NoRows
 		if scope := s.filter.Scope(name, s.filter.State); s.has(name, scope.Skipped, s.filter.State) && !isInternal {
-			all = append(all, tablejobs.Skip{Group: name, Reason: scope.Reason})
+			all = append(all, action.Skip{Group: name, Reason: scope.Reason})
 		}
 	}
 	return all
 }
 
 // wanted returns the covered groups that may have jobs in the filter's state.
-func (s *survey) wanted() []tablejobs.Group {
+func (s *survey) wanted() []action.Group {
 	state := s.filter.State
-	return slices.DeleteFunc(s.covered(state), func(g tablejobs.Group) bool {
+	return slices.DeleteFunc(s.covered(state), func(g action.Group) bool {
 		return state != sqlq.JobCompleted && !s.partial[g.Name] && s.rowsIn(g, state) == 0
 	})
 }
 
 // rowsIn counts the covered rows of a group that were read, have a state, and are within the period.
-func (s *survey) rowsIn(g tablejobs.Group, state sqlq.JobState) (n int) {
+func (s *survey) rowsIn(g action.Group, state sqlq.JobState) (n int) {
 	for _, c := range s.classes[g.Name] {
 		hasState := state == sqlq.JobDead || state.Includes(liveStatus(sqlq.State(c.state), c.attempt))
-		if c.inPeriod != 0 && c.set&g.Rows != tablejobs.NoRows && hasState {
+		if c.inPeriod != 0 && c.set&g.Rows != action.NoRows && hasState {
 			n += c.n
 		}
 	}
@@ -264,7 +264,7 @@ func (s *survey) queueOf(group string) string {
 	return group
 }
 
-func namesOf(groups []tablejobs.Group) (names []string) {
+func namesOf(groups []action.Group) (names []string) {
 	for _, g := range groups {
 		names = append(names, g.Name)
 	}

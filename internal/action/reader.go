@@ -1,6 +1,4 @@
-// Package tablejobs is the interface through which the web UI and the settle command read the jobs of all
-// queues of a table.
-package tablejobs
+package action
 
 import (
 	"context"
@@ -8,6 +6,8 @@ import (
 
 	"github.com/settlemq/settle/sqlq"
 )
+
+// This file declares how the queues of a table are read together. sqlq/internal/admin implements it.
 
 // Source is a queue whose table can be read as a whole.
 type Source interface {
@@ -25,6 +25,14 @@ type Reader interface {
 	// Survey returns the groups that have rows, sorted by name. It reads a bounded number of rows, and
 	// only of the groups that the filter's Queues select.
 	Survey(ctx context.Context, f Filter) ([]Group, error)
+}
+
+// BacklogCounter is a [Reader] that counts the backlog of its own queue without a limit.
+type BacklogCounter interface {
+	// CountBacklog returns the number of due rows, and optionally of delayed rows too. It reads only the
+	// claim index, which cannot distinguish running jobs from ready ones. With a context from
+	// countcache.AllowUntil, the result is cached, and complete is false while there is none.
+	CountBacklog(ctx context.Context, withDelayed bool) (n int, complete bool, err error)
 }
 
 // ReaderOf returns the Reader of a queue's table, or nil if it has none.

@@ -1,4 +1,4 @@
-package tablejobs
+package action
 
 import (
 	"context"
@@ -52,18 +52,18 @@ func NewRegistry(store RegistryStore) Registry { return Registry{store} }
 
 func (r Registry) registry() RegistryStore { return r.store }
 
-type control interface{ registry() RegistryStore }
+type controlTable interface{ registry() RegistryStore }
 
 // UsesOf returns every [Use] in the table of a *control.Control. A consumer that has the default dead-letter
 // group and moves no finished rows has none.
-func UsesOf(ctx context.Context, c control) ([]Use, error) { return c.registry().Uses(ctx) }
+func UsesOf(ctx context.Context, c controlTable) ([]Use, error) { return c.registry().Uses(ctx) }
 
 // DeclaredIn returns every [Declared] in the table of a *control.Control.
-func DeclaredIn(ctx context.Context, c control) ([]Declared, error) {
+func DeclaredIn(ctx context.Context, c controlTable) ([]Declared, error) {
 	return c.registry().Declared(ctx)
 }
 
 // Declare records queues in the table of a *control.Control, and logs a failure.
-func Declare(ctx context.Context, c control, queues []sqlq.Browser) error {
+func Declare(ctx context.Context, c controlTable, queues []sqlq.Browser) error {
 	return c.registry().Declare(ctx, queues)
 }

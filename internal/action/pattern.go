@@ -1,4 +1,4 @@
-package tablejobs
+package action
 
 import (
 	"slices"

@@ -1,4 +1,4 @@
-package tablejobs
+package action
 
 import (
 	"cmp"
@@ -10,20 +10,20 @@ import (
 
 // This file turns the groups of a table into a list of queues. No action depends on that list.
 
-// Kind is how a list of queues shows a group.
-type Kind int
+// GroupKind is how a list of queues shows a group.
+type GroupKind int
 
 // The kinds of groups.
 const (
-	KindQueue   Kind = iota
-	KindDead         // dead letters
-	KindUnknown      // a queue, or the rows that a consumer's SQL has moved to a group such as "sent"
+	KindQueue   GroupKind = iota
+	KindDead              // dead letters
+	KindUnknown           // a queue, or the rows that a consumer's SQL has moved to a group such as "sent"
 )
 
 // Group is a group that has rows.
 type Group struct {
 	Name string
-	Kind Kind
+	Kind GroupKind
 	Rows Rows // the sets in which unfinished rows were found
 }
 
@@ -51,7 +51,7 @@ type Entry struct {
 	// TableQueue has the group's name twice if Kind is KindDead.
 	sqlq.TableQueue
 	// Kind is that of the group, except that an entry with a DeadLetter of its own is a queue.
-	Kind Kind
+	Kind GroupKind
 	// Origin is the queue that the dead letters of KindDead came from. It is empty if that is unknown,
 	// or if several queues share the group.
 	Origin string
