@@ -176,6 +176,10 @@ func TestChange_NeedsDocumentedPrivilegesAndTouchesOnlyItsSelection(t *testing.T
 	const update, remove, insert, all = "SELECT, UPDATE", "SELECT, DELETE", "SELECT, INSERT", "SELECT, INSERT, UPDATE, DELETE"
 	eachSite(t, func(t *testing.T, s *site) {
 		ids := s.seed()
+		cancelledBatch := rows{"jobs": 2, "jobs_batches": 1}
+		if s.kind == kindSQLite { // the time of the cancellation is stored only with the INSERT privilege
+			cancelledBatch["jobs_batch_parts"] = 1
+		}
 		for _, c := range []struct {
 			command string
 			needs   privileges
@@ -193,7 +197,7 @@ func TestChange_NeedsDocumentedPrivilegesAndTouchesOnlyItsSelection(t *testing.T
 			{
 				"batches cancel -yes " + ids.batch,
 				privileges{"jobs": update, "jobs_batches": update, "jobs_batch_parts": "SELECT"},
-				rows{"jobs": 2, "jobs_batches": 1},
+				cancelledBatch,
 			},
 			{"publish orders", privileges{"jobs": insert}, rows{"jobs": 2}},
 			{"pause -allow-unknown jobs/orders", privileges{"settle_control": all}, rows{"settle_control": 1}},
