@@ -13,7 +13,7 @@ import (
 type brokerKind struct {
 	kind    string
 	schemes []string
-	open    func(url string, with settings, logger *slog.Logger) (server, error)
+	open    func(url string, with target, logger *slog.Logger) (server, error)
 	// subscriptions reports that a queue is one subscription's view of a topic. Such a broker takes
 	// -subscription and -token, and its kind is its settle.Place.Broker.
 	subscriptions bool

@@ -119,7 +119,7 @@ func TestURL_UnescapedPasswordNeverReachesAnError(t *testing.T) {
 			if err == nil {
 				var at server
 				var logs strings.Builder
-				if at, err = connect(kind, address, settings{table: defaultTable}, &logs); err == nil {
+				if at, err = (target{url: fmt.Sprintf(form, password), table: defaultTable}).connect(&logs); err == nil {
 					at.close()
 				}
 				require.NotContains(t, logs.String(), secretPart, form)

@@ -26,7 +26,7 @@ type kafkaServer struct {
 
 // openKafka takes kafka[+ssl]://[user:password@]host:port[,host:port][?sasl=NAME&ca=FILE&cert=FILE&key=FILE].
 // Its errors quote no part of the URL, because an unescaped password may end up in any of them.
-func openKafka(address string, with settings, logger *slog.Logger) (server, error) {
+func openKafka(address string, with target, logger *slog.Logger) (server, error) {
 	scheme, rest, _ := strings.Cut(address, "://")
 	config := kafka.Config{Logger: logger}
 	at := strings.LastIndexByte(rest, '@')

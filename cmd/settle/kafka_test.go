@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/base64"
-	"io"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -123,7 +122,7 @@ func TestKafka_ConnectsWithTLSAndSASL(t *testing.T) {
 	}
 }
 
-func TestConnect_UnknownKindIsNoDatabase(t *testing.T) {
-	_, err := connect("nats", "postgres://db/app", settings{table: defaultTable}, io.Discard)
+func TestOpenEngine_UnknownKindIsNoDatabase(t *testing.T) {
+	_, _, err := openEngine("nats", "postgres://db/app")
 	assert.ErrorContains(t, err, `"nats" is not a kind of database`)
 }

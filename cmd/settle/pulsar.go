@@ -19,7 +19,7 @@ type pulsarServer struct {
 	subscription string
 }
 
-func openPulsar(url string, with settings, logger *slog.Logger) (server, error) {
+func openPulsar(url string, with target, logger *slog.Logger) (server, error) {
 	broker, err := pulsar.New(pulsar.Config{URL: url, Token: with.token, Logger: logger})
 	if err != nil {
 		return nil, err

@@ -14,7 +14,7 @@ import (
 // rabbitServer implements server for RabbitMQ.
 type rabbitServer struct{ *rabbit.Broker }
 
-func openRabbit(url string, with settings, logger *slog.Logger) (server, error) {
+func openRabbit(url string, with target, logger *slog.Logger) (server, error) {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}, ManagementURL: with.managementURL, Logger: logger})
 	if err != nil {
 		return nil, err

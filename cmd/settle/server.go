@@ -72,23 +72,6 @@ func (g target) connect(logs io.Writer) (server, error) {
 	if err != nil {
 		return nil, err
 	}
-	srv, err := connect(kind, address, settings{g.token, g.subscription, g.queueTable(), g.columns, g.managementURL}, logs)
-	if t, ok := srv.(*sqlBackend); ok {
-		t.warn = func(string, ...any) {}
-		t.scope = g.scope
-	}
-	return srv, err
-}
-
-// settings are the flags that a kind of server needs in addition to its address.
-type settings struct {
-	token, subscription, table string
-	columns                    map[string]string
-	managementURL              string
-}
-
-// connect returns the server that parseURL named. It dials only when the server is used.
-func connect(kind, address string, with settings, logs io.Writer) (server, error) {
 	// Warnings about the URL are shown. RabbitMQ's later ones would only
 	// repeat the command's own error.
 	level := new(slog.LevelVar)
@@ -98,9 +81,14 @@ func connect(kind, address string, with settings, logs io.Writer) (server, error
 	}
 	logger := panics.Logger(slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: level})))
 	if b, ok := brokerOf(kind); ok {
-		return b.open(address, with, logger)
+		return b.open(address, g, logger)
 	}
-	return openSQL(kind, address, with.table, with.columns)
+	srv, err := openSQL(kind, address, g.queueTable(), g.columns)
+	if t, ok := srv.(*sqlBackend); ok {
+		t.warn = func(string, ...any) {}
+		t.scope = g.scope
+	}
+	return srv, err
 }
 
 // warnIgnored names the flags that do not apply to a kind of server. The environment is exempt,
