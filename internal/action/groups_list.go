@@ -95,7 +95,11 @@ func (g Groups) List(found []sqlq.TableQueue, surveyed []Group) List {
 		}
 		e.DeadLetter = name
 		e.Origin = g.Origin(name)
-		e.IsPaired = e.Origin != "" && !g.holdsNoJobs(e.Origin) && cmp.Or(entries[e.Origin].DeadLetter, name) == name
+		if entries[e.Origin].DeadLetter == name { // it is named after its queue
+			delete(entries, name)
+			continue
+		}
+		e.IsPaired = e.Origin != "" && !g.holdsNoJobs(e.Origin) && entries[e.Origin].DeadLetter == ""
 		if e.IsPaired {
 			add(e.Origin, name)
 		}

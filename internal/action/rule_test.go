@@ -103,7 +103,6 @@ func TestList_ShowsNoJobsInADefaultGroupWithoutAConsumer(t *testing.T) {
 	found := []sqlq.TableQueue{{Name: "reap", DeadLetter: "reap.dead"}, {Name: "reap.dead", DeadLetter: "reap.dead.dead"}}
 	assert.Equal(t, List{
 		{TableQueue: sqlq.TableQueue{Name: "reap", DeadLetter: "reap.dead"}},
-		{TableQueue: sqlq.TableQueue{Name: "reap.dead", DeadLetter: "reap.dead"}, Kind: KindDead, Origin: "reap", IsPaired: true},
 		{TableQueue: sqlq.TableQueue{Name: "reap.dead.dead", DeadLetter: "reap.dead.dead"}, Kind: KindDead, Origin: "reap.dead"},
 	}, g.List(found, []Group{g.Group("reap.dead", Unmarked), g.Group("reap.dead.dead", Unmarked)}))
 }
