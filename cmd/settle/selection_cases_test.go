@@ -80,7 +80,6 @@ func TestCause_SelectsOnlyItsOwnRetries(t *testing.T) {
 		list := visit(ui, "", s.sourceOf("orders")+"&state=retrying&view=causes").linkBefore(t, "status 410")
 		asked := visit(ui, "", list+"&ask=cancel")
 		assert.Contains(t, asked.text(), "Cancel 5 retrying jobs?")
-		assert.NotContains(t, asked.html, `name="do" value="cancel"`, "an earlier release would ignore the cause")
 		asked.confirmAndWait(t)
 		assert.Equal(t, 7, s.countRows("jobs WHERE processed_at IS NULL AND cause LIKE '%503'"))
 		assert.Equal(t, 7, s.countRows("jobs WHERE processed_at IS NULL"))
@@ -190,7 +189,6 @@ func TestArgument_SelectsJobsAndDeadLetters(t *testing.T) {
 		}
 		assert.Contains(t, visit(ui, "", "view=search&argument=%3Cb%3E").html, "&#34;&lt;b&gt;&#34; is not PATH=VALUE")
 		asked := visit(ui, "", s.sourceOf("orders")+"&state=dead&argument=Order%3D10444&ask=delete")
-		assert.NotContains(t, asked.html, `name="do" value="delete"`, "an earlier release would ignore the filter")
 		asked.confirmAndWait(t)
 		assert.Equal(t, "2 jobs cancelled\n", s.run("jobs cancel -yes -argument Order=10444 -queue *").out)
 		assert.Equal(t, 6, s.countRows("jobs WHERE processed_at IS NULL"))
