@@ -110,7 +110,7 @@ func TestControlName_IsRejectedWhereItIsAmbiguous(t *testing.T) {
 	t.Parallel()
 	address := services.URL(t, services.Kafka)
 	for command, want := range map[string]string{
-		"dead delete -all -yes orders/billing":    `write its own name, "orders.dead"`,
+		"dead delete -all -yes orders/billing":    "write its own name, orders.dead",
 		"dead list -allow-live orders/billing":    "could mean",
 		"publish orders,refunds/billing":          "several topics",
 		"tail -subscription audit orders/billing": "does not belong",
