@@ -32,6 +32,9 @@ func readLines(t *text, o Options, yield func(Record) bool) error {
 			if err := seen.add(line, t.line); err != nil {
 				return err
 			}
+			if err := seen.mixture(); err != nil && !strict { // then every line is JSON, and none is stray text
+				return err
+			}
 		}
 		if !yield(Record{Body: bytes.Clone(line), Line: t.line, Position: t.line}) {
 			return nil
@@ -109,6 +112,11 @@ func (k *lineKinds) add(line []byte, number int) error {
 	if isJSON && startsObjects.Match(line) {
 		k.objects = cmp.Or(k.objects, number)
 	}
+	return nil
+}
+
+// mixture returns an error if JSON objects are mixed with other lines.
+func (k *lineKinds) mixture() error {
 	const fix = "correct or remove the line, or use " + useLines
 	switch {
 	case k.object > 0 && k.other > 0:
