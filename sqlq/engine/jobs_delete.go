@@ -13,6 +13,7 @@ import (
 // An empty f.State stands for every state, including completed and dead. An empty filter is an error.
 // f.DeadLetter names the queue's dead-letter queue; in a table with groups, the default is NAME.dead.
 // Without a State, the call also finds the dead letters in other groups that record this queue as their origin.
+// It never deletes a dead letter that records another queue.
 //
 // A running job is not deleted. DeleteJobs then deletes the others, and returns an error that matches
 // [sqlq.ErrInFlight]. A nil error means that no matching job was left. Jobs are deleted in transactions

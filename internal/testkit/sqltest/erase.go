@@ -138,12 +138,16 @@ func eraseFromSharedGroup(t *testing.T, db *engine.Database, table sqlq.Table) {
 	other := table
 	other.GroupValue = "other"
 	for _, from := range []*engine.Queue{q, engine.NewQueue(db, other)} {
-		enqueue(t, from, settle.Message{Key: "ann"})
 		c := Open(t, from, settle.Registration{MaxAttempts: 5, DeadLetter: "rejected"})
-		require.NoError(t, Settle(c, Receive(t, c, 1)[0], settle.Verdict{Action: settle.ActionDeadLetter, Cause: errors.New("no")}))
+		for _, key := range []string{"ann", "bob", "cy"} {
+			enqueue(t, from, settle.Message{Key: key})
+			require.NoError(t, Settle(c, Receive(t, c, 1)[0], settle.Verdict{Action: settle.ActionDeadLetter, Cause: errors.New("no")}))
+		}
 	}
-	assert.Equal(t, 1, deleteJobs(t, q, sqlq.JobFilter{Key: "ann"}), "the dead letter records its queue")
-	assert.Equal(t, 1, rowsIn(t, db, table.Name))
+	for _, f := range []sqlq.JobFilter{{Key: "ann"}, {Key: "bob", DeadLetter: "rejected"}, {State: sqlq.JobDead, DeadLetter: "rejected"}} {
+		assert.Equal(t, 1, deleteJobs(t, q, f), "each dead letter records its queue: %+v", f)
+	}
+	assert.Equal(t, 3, rowsIn(t, db, table.Name))
 }
 
 func eraseByID(t *testing.T, db *engine.Database, table sqlq.Table) {

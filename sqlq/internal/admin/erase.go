@@ -41,6 +41,8 @@ type erasure struct {
 	deadGroups []string
 	// byOrigin reports that the dead letters of other groups may be deleted too, if they came from the queue.
 	byOrigin bool
+	// oneQueue reports that the dead letters of other queues are spared in a shared group.
+	oneQueue bool
 	// byFilter reports that a job which is gone, or has left IfState, is not counted.
 	byFilter bool
 }
@@ -315,6 +317,11 @@ func (e *erasure) spares(row *erasedRow) error {
 	state := e.stateOf(row)
 	if state == sqlq.JobRunning {
 		return sqlq.ErrInFlight
+	}
+	if e.oneQueue && !e.dead && state == sqlq.JobDead {
+		if origin := string(schema.HeaderValue(row.Headers, schema.OriginHeader)); origin != "" && origin != e.q.table.GroupValue {
+			return skipError("it is a dead letter of another queue")
+		}
 	}
 	return e.skip(state)
 }

@@ -49,6 +49,7 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult,
 			return err
 		}
 		e.byFilter = true
+		e.oneQueue = d.Table == nil && firstOf(deadGroups) != q.table.GroupValue
 		ids, err := find(e)
 		if err != nil {
 			return e.failed("selecting the jobs to delete", err)
