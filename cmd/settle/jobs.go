@@ -101,6 +101,7 @@ type jobQueue struct {
 	sqlq.Browser
 	*sqlBackend
 	name, deadLetter string
+	groups           action.Groups
 	hint             argumentHint // set by listJobs
 
 	// Set by loadAttemptLimits.
@@ -130,7 +131,7 @@ func (s *shell) openJobs(ctx context.Context, name, deadLetter string) (_ *jobQu
 	if err != nil {
 		return nil, err
 	}
-	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: deadLetter}
+	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: deadLetter, groups: found.filter.Groups}
 	own, isListed := found.listed.Find(queue.Table().GroupValue)
 	switch owner := found.listed.QueueWith(name); {
 	case own.Kind == action.KindDead:

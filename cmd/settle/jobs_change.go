@@ -88,6 +88,10 @@ func (s *shell) openForChange(ctx context.Context, sel *selection, name string) 
 		q, err := s.openJobs(ctx, name, sel.DeadLetter)
 		if err == nil {
 			sel.Queue = q.Browser
+			sel.Groups = q.groups
+			if sel.DeadLetter == "" {
+				sel.RecordedDead = q.groups.DeadLettersOf(name)
+			}
 			sel.DeadLetter = q.deadLetter
 		}
 		return q, err

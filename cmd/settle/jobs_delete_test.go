@@ -41,7 +41,9 @@ func TestJobsDelete_CoversEveryStateButRunning(t *testing.T) {
 		require.NoError(t, sqltest.Settle(c, running, sqltest.Ack))
 
 		for _, step := range [][2]string{
-			{"orders " + id, "1 job"}, {"-key bob -state dead,scheduled -queue *", "2 jobs"}, {"-key ann -queue *", "1 job"},
+			{"orders " + id, "1 job"},
+			{"-key bob -state dead,scheduled -queue *", "2 jobs"},
+			{"-key ann -queue *", "1 job"},
 			{"-state waiting,completed -queue *", "2 jobs"},
 		} {
 			done := s.run("jobs delete -yes " + step[0])
@@ -70,9 +72,26 @@ func TestJobsDelete_ErasesTheRecordOfAnOutbox(t *testing.T) {
 	record := sqltest.One[string](t, s.orders.Database(), "SELECT id FROM outbox")
 	s.enqueue(s.orders, 1, settle.Message{ID: record, Key: "ann", Headers: settle.Headers{outbox.DefaultHeader: record}})
 
-	refused := s.run("jobs delete -yes -key ann orders")
-	assert.Equal(t, exitPartial, refused.code)
-	assert.Contains(t, refused.errs, "-outbox")
+	for _, queues := range []string{"orders", "-queue *"} {
+		refused := s.run("jobs delete -yes -key ann " + queues)
+		assert.Equal(t, exitPartial, refused.code, queues)
+		assert.Contains(t, refused.errs, "-outbox", queues)
+	}
 	assert.Equal(t, "1 job deleted\n", s.run("jobs delete -yes -key ann -outbox outbox orders").out)
 	assert.Zero(t, s.countRows("outbox_relay"))
+}
+
+func TestJobsDelete_SkipsAGroupThatAnotherQueueShares(t *testing.T) {
+	t.Parallel()
+	for _, group := range []string{"orders.dead", "failed"} {
+		s := newSite(t, kindSQLite)
+		s.deadLetterInto(group, 1, "orders", "refunds")
+		for _, flags := range []string{"orders", "refunds", "-state dead orders", "-dead " + group + " orders", "-queue orders"} {
+			skipped := s.run("jobs delete -yes -text fail " + flags)
+			assert.Equal(t, exitPartial, skipped.code, flags)
+			assert.Contains(t, skipped.errs, `skipped: the queues ["orders" "refunds"] share it`, flags)
+		}
+		assert.Equal(t, exitOK, s.run("jobs delete -yes -text absent orders").code, "nothing in the group matches")
+		assert.Equal(t, "2 jobs deleted\n", s.run("jobs delete -yes -text fail -queue orders -queue refunds").out, group)
+	}
 }

@@ -109,7 +109,9 @@ func (p *Plan) changeJobs(ctx context.Context, part part, report func(Result)) (
 	deadLetter := p.selection.DeadLetter
 	if t := p.selection.Table; t != nil {
 		queue = t.queue(part.Group)
-		deadLetter = part.Group
+		if part.stay == sqlq.JobDead { // otherwise the group's waiting jobs would pass for dead letters
+			deadLetter = part.Group
+		}
 	}
 	convert := func(r sqlq.JobResult) Result {
 		return Result{Done: r.Done, Skipped: r.Skipped, Failed: r.Failed, Refusals: r.Errors}

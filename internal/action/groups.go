@@ -51,3 +51,13 @@ func (g Groups) Origin(group string) string {
 func (g Groups) QueueOf(group string) string {
 	return cmp.Or(g.Origin(group), cmp.Or(g.Owners[group]...), group)
 }
+
+// DeadLettersOf returns the group that a queue is recorded to dead-letter into, or "".
+func (g Groups) DeadLettersOf(queue string) string {
+	for group, owners := range g.Owners {
+		if slices.Contains(owners, queue) {
+			return group
+		}
+	}
+	return ""
+}

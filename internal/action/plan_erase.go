@@ -28,6 +28,10 @@ func (p *Plan) findErased(ctx context.Context) error {
 		if err := own.findRows(ctx); err != nil {
 			return err
 		}
+		if owners := s.Groups.Owners[dead.DeadLetter]; len(owners) > 1 && own.Count > 0 {
+			p.Skipped = append(p.Skipped, Skip{Group: dead.DeadLetter, Reason: sharedBy(owners)})
+			continue
+		}
 		p.Causes = own.Causes
 		p.Count += own.Count
 		p.tables = append(p.tables, own)
@@ -54,6 +58,10 @@ func (s Selection) deadSelections() []Selection {
 	}
 	s.States = []sqlq.JobState{sqlq.JobDead}
 	all := []Selection{s}
+	if s.RecordedDead != "" && s.RecordedDead != s.DeadLetter {
+		s.DeadLetter = s.RecordedDead
+		all = append(all, s)
+	}
 	if t := s.Table; t != nil {
 		for _, q := range t.DeadTables {
 			if t.filter().SelectsDeadLettersOf(cmp.Or(q.Name, t.Jobs.Table().Name)) {

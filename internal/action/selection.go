@@ -26,6 +26,11 @@ type Selection struct {
 	DeadLetters deadletter.Queue // the messages of one dead-letter queue
 	Table       *Table           // the jobs of many queues, or their dead letters if States is only JobDead
 
+	// Groups is what is recorded about the table of Queue. An Erase skips a dead-letter group that it shows to be shared.
+	Groups Groups
+	// RecordedDead is the group that Queue dead-letters into. An Erase covers it in addition to DeadLetter.
+	RecordedDead string
+
 	// JobFilter also applies to dead letters. States replaces its State.
 	sqlq.JobFilter
 	// States are the states of the jobs. The default is waiting; with IDs, it is every state that the
