@@ -153,7 +153,7 @@ func TestScrape_LacksOnlyTheQueueWithAnUnreadableRow(t *testing.T) {
 		for _, name := range names {
 			require.NoError(t, a.EnqueueOnly(name).Publish(t.Context(), settle.Message{}))
 		}
-		sqltest.Exec(t, db, "UPDATE jobs SET created_at = 'yesterday' WHERE queue = 'broken'")
+		sqltest.Exec(t, db, "UPDATE jobs SET created_at = 2000000000000000.5 WHERE queue = 'broken'") // not an integer
 		polling, _ := countcache.Allow(t.Context())
 		var readers sync.WaitGroup
 		for _, name := range names {
