@@ -80,6 +80,18 @@ func completionsFor(stored string, state State) ([]completion, error) {
 	return slices.DeleteFunc(all, func(c completion) bool { return c.Trigger != onFinish && c.Trigger != trigger }), nil
 }
 
+// withoutContent returns what a finished batch stores of its completion jobs: enough for awaitsStage to
+// find their rows. Deleting such a row then leaves no copy of its arguments.
+func withoutContent(jobs []completion) string {
+	kept := make([]completion, len(jobs))
+	for i, c := range jobs {
+		sent := cmp.Or(c.Prepared, &c)
+		kept[i] = completion{Trigger: c.Trigger, To: sent.To, Delay: sent.Delay, Priority: sent.Priority}
+	}
+	text, _ := json.Marshal(kept)
+	return string(text)
+}
+
 // messagesOf returns completion jobs as messages that carry the final status of their batch.
 func messagesOf(jobs []completion, st *Status) ([]settle.Message, error) {
 	status, _ := json.Marshal(st)

@@ -1,12 +1,14 @@
 package batch
 
 import (
+	"encoding/base64"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -38,5 +40,22 @@ func TestDeleteJobs_KeepsTheCountsOfMembers(t *testing.T) {
 		f.finishes(mixed, Failed, Counts{Total: 5, Succeeded: 2, Dropped: 1, Dead: 1, Cancelled: 1}, "finish", "failure")
 		require.NoError(t, good.Close(t.Context()))
 		f.finishes(good, Succeeded, Counts{Total: 2, Succeeded: 2}, "finish", "success")
+	})
+}
+
+func TestDeleteJobs_LeavesNoCopyOfACompletionJob(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fixture) {
+		const secret = "secret"
+		b, err := f.Create(t.Context(), OnFinish(done, secret, job.Key(secret), job.Header("name", secret)), OnFailure(done, secret))
+		require.NoError(t, err)
+		require.NoError(t, b.Close(t.Context()))
+		f.finishes(b, Succeeded, Counts{}, secret)
+
+		r, err := f.queue("done").DeleteJobs(t.Context(), sqlq.JobFilter{Text: secret})
+		require.NoError(t, err)
+		assert.Equal(t, 1, r.Done)
+		stored := sqltest.Dump(t, f.db, "jobs_batches")
+		assert.NotContains(t, stored, secret)
+		assert.NotContains(t, stored, base64.StdEncoding.EncodeToString([]byte(`"`+secret+`"`)))
 	})
 }

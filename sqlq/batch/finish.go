@@ -95,8 +95,8 @@ func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 			return fmt.Errorf("reading its completion jobs: %w", err)
 		}
 		counts, _ := json.Marshal(st.Counts)
-		args := schema.Args{"id": id, "state": string(st.State), "at": now, "counts": string(counts)}
-		for _, text := range []string{"UPDATE " + s.batches + " SET state = :state, finished_at = :at, counts = :counts WHERE id = :id", "DELETE FROM " + s.guard()} {
+		args := schema.Args{"id": id, "state": string(st.State), "at": now, "counts": string(counts), "completions": withoutContent(jobs)}
+		for _, text := range []string{"UPDATE " + s.batches + " SET state = :state, finished_at = :at, counts = :counts, completions = :completions WHERE id = :id", "DELETE FROM " + s.guard()} {
 			if _, err := s.exec(ctx, tx, text, args); err != nil {
 				return err
 			}
