@@ -31,6 +31,13 @@ func (d *Delivery) interrupted(cause error) Verdict {
 	return Verdict{Action: ActionDeadLetter, Cause: fmt.Errorf("%w: %w", ErrInterrupted, cause)}
 }
 
+// hasUsedItsStart reports whether the handler of d has run and must not run again. A rejected verdict is then not
+// replaced with a release. The row keeps its claim, so the next delivery is dead-lettered.
+func (d *Delivery) hasUsedItsStart() bool {
+	action := d.state.verdict.Action
+	return action != ActionSnooze && action != ActionRelease && d.state.stage.Load() == stageStarted && d.startsOnce()
+}
+
 // expired returns the verdict of a delivery whose expiry has passed. A drop would hide that the only run of a
 // job was interrupted, because no router sees the job.
 func (d *Delivery) expired() Verdict {

@@ -84,7 +84,9 @@ func (s *session) endParking() {
 // releaseRejected releases d, or the group that starts with d, in place of its rejected verdict.
 func (s *session) releaseRejected(d *Delivery) {
 	for one := d; one != nil; one = one.state.next {
-		one.state.verdict = Verdict{Action: ActionRelease, Cause: one.state.verdict.Cause}
+		if !one.hasUsedItsStart() { // otherwise its verdict gets a last try
+			one.state.verdict = Verdict{Action: ActionRelease, Cause: one.state.verdict.Cause}
+		}
 	}
 	s.queueSettlement(d, true)
 }

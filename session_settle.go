@@ -174,7 +174,11 @@ func (s *session) handleResults(batch []Settlement) {
 		}
 		step := stepResolve
 		if err != nil {
-			step = stepAfterFailure(err, batch[i].Verdict.Action, s.phase())
+			phase := s.phase()
+			step = stepAfterFailure(err, batch[i].Verdict.Action, phase)
+			if step == stepPark && phase == phaseStopping && d.hasUsedItsStart() {
+				step = stepLeaveRejected
+			}
 		}
 		switch step {
 		case stepRetry:

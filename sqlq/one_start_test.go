@@ -198,3 +198,37 @@ func TestOneStart_WaitsUntilItsClaimIsSynced(t *testing.T) {
 		})
 	}
 }
+
+func TestOneStart_ShutdownKeepsARejectedAckFromRunningAgain(t *testing.T) {
+	t.Parallel()
+	for name, maxCrashes := range map[string]int{"with MaxCrashes": 3, "without": 0} {
+		t.Run(name, func(t *testing.T) {
+			db := open(t, sqltest.SQLite)
+			q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+			sqltest.Exec(t, db, "CREATE TABLE closed (id int)")
+			sqltest.Exec(t, db, "CREATE TRIGGER keep BEFORE DELETE ON jobs WHEN EXISTS (SELECT 1 FROM closed) BEGIN SELECT RAISE(ABORT, 'closed'); END")
+			publishKeyed(t, q, "", singlePayout.Name(), "1")
+			ran := make(chan string, 2)
+			router := job.NewRouter()
+			singlePayout.Work(router, func(ctx context.Context, _ int, d *settle.Delivery) error {
+				ran <- string(d.Body)
+				return nil
+			})
+			serve := func() func() error {
+				return sqltest.Serve(t, func(rt *settle.Runtime) {
+					rt.Handle(q, router.Handler(), settle.Options{MaxAttempts: 5, MaxCrashes: maxCrashes, DeadLetter: "main.dead"})
+				})
+			}
+			sqltest.Exec(t, db, "INSERT INTO closed VALUES (1)")
+			stop := serve()
+			take(t, ran, 1)
+			require.NoError(t, stop())
+
+			sqltest.Exec(t, db, "DELETE FROM closed")
+			serve()
+			sqltest.Eventually(t, db, 0, "SELECT count(*) FROM jobs WHERE queue = 'main'")
+			assert.Empty(t, ran)
+			assert.Equal(t, 1, sqltest.One[int](t, db, countInterrupted))
+		})
+	}
+}
