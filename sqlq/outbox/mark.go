@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	jobrecord "github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -26,7 +27,7 @@ const markTimeout = 10 * time.Second
 //   - A drop, a dead letter or a failed last attempt ([settle.Delivery.Final]) stops further sends
 //     without a mark, so a redriven copy is handled.
 //   - A retry changes nothing. Neither does a failure caused by a shutdown or a lost lease or
-//     session.
+//     session, unless it ends a message that may start only once ([settle.ErrInterrupted]).
 //
 // A copy of a message that its queue has processed is acked without calling the handler. Other
 // queues of a fan-out still handle theirs, and so does the consumer of a new message with copied
@@ -69,7 +70,7 @@ func (b *Box) Middleware() settle.Middleware {
 					b.markAfter(ctx, id, d, endedDone, nil)
 				case a == settle.ActionDrop:
 					b.markAfter(ctx, id, d, endedDropped, o.Cause())
-				case a == settle.ActionDeadLetter, d.Final && !interrupted(ctx):
+				case a == settle.ActionDeadLetter, d.Final && (!interrupted(ctx) || a != settle.ActionSnooze && startsOnce(d)):
 					b.markAfter(ctx, id, d, endedDead, o.Cause())
 				}
 			}()
@@ -89,6 +90,9 @@ func interrupted(ctx context.Context) bool {
 	cause := context.Cause(ctx)
 	return cause != nil && !errors.Is(cause, settle.ErrTimeout) && !errors.Is(cause, context.DeadlineExceeded)
 }
+
+// startsOnce reports whether an interruption dead-letters a final attempt. A resent copy would start it again.
+func startsOnce(d *settle.Delivery) bool { return d.Attempt == 1 && jobrecord.HasLease(d.Native) }
 
 // A mark is what a delivery needs to read and write the mark of its record.
 type mark struct {
