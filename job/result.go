@@ -38,7 +38,7 @@ func (e *EndedError) Error() string {
 // SetResult sets the result of the running job, which [Result] and [Wait] return. ctx must descend
 // from the context of a [Router]'s handler. The result is encoded as JSON immediately and stored
 // with the ack; after any other outcome it is discarded. A later call replaces it. Inside a [Step] or
-// [Loop], the result is also stored with the step, and set again by each run that skips the step.
+// [Loop], the latest result is also stored with its step, and set again by each run that skips the step.
 //
 // SetResult fails if the queue keeps no record ([ErrNoRecord]), or if the result cannot be encoded, loses
 // data ([ErrDataLoss]) or is too large ([ErrTooLarge]). The error is marked with [settle.Permanent],

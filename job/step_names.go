@@ -211,6 +211,9 @@ func (n stepNames) update(log steplog.Log, e *steplog.Entry) (_ steplog.Log, clo
 		if stored.Kind == steplog.Loop {
 			iterations[stored.Name] = stored.Iterations
 		}
+		if e != nil && e.Result != nil && stored.Name != e.Name { // the job's latest result replaces earlier ones
+			log.Entries[i].Result = nil
+		}
 		log.Entries[i].Scope = n.owner(stored.Name)
 		delete(log.Begun, stored.Name)
 	}

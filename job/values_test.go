@@ -155,6 +155,7 @@ func TestSetResult_IsReplayedInOrder(t *testing.T) {
 	}
 	pause := func(ctx context.Context) error { return job.Sleep(ctx, "pause", time.Hour) }
 	nothing := func(context.Context) error { return nil }
+	large := strings.Repeat("x", 600<<10) // the steps have capacity for one
 	loop := func(iterations ...branch) branch {
 		return func(ctx context.Context) error {
 			return errOf(job.Loop(ctx, "loop", 0, func(ctx context.Context, i int) (int, bool, error) {
@@ -166,6 +167,7 @@ func TestSetResult_IsReplayedInOrder(t *testing.T) {
 		"after a plain call":     inTurn(plain("no"), sets("a", "yes")),
 		"before a plain call":    inTurn(sets("a", "no"), plain("yes")),
 		"last of two steps":      inTurn(sets("a", "no"), inTurn(sets("b", "yes"), within("c", nothing))),
+		"large and repeated":     within("outer", inTurn(sets("a", large), inTurn(sets("b", large), sets("c", "yes")))),
 		"nested":                 within("outer", sets("a", "yes")),
 		"nested and resumed":     within("outer", inTurn(sets("a", "yes"), pause)),
 		"in an early iteration":  loop(plain("no"), sets("a", "yes"), nothing),
