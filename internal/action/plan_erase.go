@@ -3,7 +3,10 @@ package action
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/settlemq/settle/sqlq"
 )
@@ -28,6 +31,9 @@ func (p *Plan) findErased(ctx context.Context) error {
 		if err := own.findRows(ctx); err != nil {
 			return err
 		}
+		if len(s.States) == 0 && own.hasRenumberedRow() {
+			return fmt.Errorf("nothing was changed: row %s of %s may be another job, because that table has its own IDs; select a state", s.ID, dead.DeadLetter)
+		}
 		if owners := s.Groups.Owners[dead.DeadLetter]; len(owners) > 1 && own.Count > 0 {
 			p.Skipped = append(p.Skipped, Skip{Group: dead.DeadLetter, Reason: sharedBy(owners)})
 			continue
@@ -48,6 +54,14 @@ func (p *Plan) findErased(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// hasRenumberedRow reports whether the ID filter has matched the number of a row in a separate dead-letter table.
+func (p *Plan) hasRenumberedRow() bool {
+	s := p.selection
+	_, err := strconv.ParseUint(s.ID, 10, 64)
+	isTable := s.Queue != nil && (strings.HasPrefix(s.DeadLetter, tablePrefix) || s.Queue.Table().Group == "")
+	return err == nil && isTable && slices.ContainsFunc(p.parts, func(one part) bool { return slices.Contains(one.IDs, s.ID) })
 }
 
 // deadSelections returns the dead letters that an Erase covers, with one selection for each table.
