@@ -59,7 +59,7 @@ var causeFormats = []string{
 	`Post "https://pay.example/orders/%d/capture": status 503`,
 	`Post "https://pay.example/orders/%d/capture": status 503, giving up`,
 	`post "https://pay.example/orders/%d/capture": status 503`,
-	"%d",
+	"1%d", // five digits alone would be an error code
 	"mail to ann%d@example.com bounced",
 	"two\r\nlines & 100%% of <%d>",
 	crashNote,
