@@ -110,10 +110,7 @@ func (q queue) checkState(state string) error {
 
 // isBuiltIn reports whether q is a table of package sqlq. A custom [sqlq.Browser] may ignore JobWaiting,
 // JobFilter.Failed and JobChange.Once.
-func (q queue) isBuiltIn() bool {
-	_, ok := q.jobs.(action.Source)
-	return ok
-}
+func (q queue) isBuiltIn() bool { return action.IsBuiltIn(q.jobs) }
 
 func unknownState(state string) error {
 	return inputError{fmt.Errorf("unknown state %q: use one of %v", cut(state, excerptSize), sqlq.JobStates())}
