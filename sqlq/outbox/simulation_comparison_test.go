@@ -66,7 +66,7 @@ func comparisons() []comparison {
 		}, figures{p99: 1, calls: 40}},
 		{"events after a recovery", scenario{
 			wiring: ofBroker, distance: 5 * ms, length: 68 * s, flows: []flow{orders(30, 0), orders(30, 60*s)},
-			fault: fault{condition: silent, whole: true, from: 6 * s, until: 25 * s},
+			fault: fault{condition: silent, whole: true, from: 6 * s, until: 25*s + 50*ms}, // not in the instant of a retry
 		}, figures{p99: 1, duplicates: 45, backlog: 25, calls: 120, reordered: 3}},
 		{"burst to 12 routing keys", scenario{
 			wiring: ofBroker, distance: 20 * ms, length: s, flows: []flow{{to: "order.", names: 12, count: 2048}},
