@@ -27,7 +27,7 @@ var (
 	anyLink     = regexp.MustCompile(`(?:href|src)="([^"]*)"`)
 	currentLink = regexp.MustCompile(`(?s)aria-label="Layout">.*?<a href="([^"]*)" aria-current`)
 	askForm     = regexp.MustCompile(`(?s)method="post" action="([^"]*)"(.*?)</form>`)
-	askValue   = regexp.MustCompile(`name="ask" value="([^"]*)"`)
+	askValue    = regexp.MustCompile(`name="ask" value="([^"]*)"`)
 	pageTitle   = regexp.MustCompile(`<title>(.*?)</title>`)
 )
 

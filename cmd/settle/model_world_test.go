@@ -25,8 +25,8 @@ import (
 // modelTable is one shape of a queue table.
 type modelTable struct {
 	sqlq.Table
-	flags   []string // describe it to the command
-	moves   bool     // its consumers move finished rows to the group sent
+	flags []string // describe it to the command
+	moves bool     // its consumers move finished rows to the group sent
 }
 
 func modelTables() []modelTable {

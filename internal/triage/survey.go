@@ -86,7 +86,7 @@ func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, consumers []a
 		own[sub.Status().Place.ControlName()] = true
 		if b, ok := sub.Source().(sqlq.Browser); ok && b.Table().GroupValue != "" {
 			tables[control.NameOf(b.WithQueue(""))] = b
-			consumers = append(consumers, action.Consumer{b, sub.DeadLetter()})
+			consumers = append(consumers, action.Consumer{Jobs: b, DeadLetter: sub.DeadLetter()})
 			own[control.NameOf(b.WithQueue(sub.DeadLetter()))] = true
 		}
 	}
