@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270105090508-cbe6409e6154
+	github.com/settlemq/settle v0.0.0-20270105093949-f8ba55af04d1
 	github.com/stretchr/testify v1.12.1
 )
 
