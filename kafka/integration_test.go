@@ -164,7 +164,7 @@ func TestInbox_AppliesEachMessageOnce(t *testing.T) {
 	c.produce(&kgo.Record{Topic: topic, Value: []byte("without an ID")}, &kgo.Record{Topic: topic, Partition: 1, Value: []byte("also without")})
 
 	var skipped events
-	box := inbox.New(db, inbox.Options{Consumer: "effects", Skipped: func(d *settle.Delivery) { skipped.add("%s", d.Body) }, Logger: discard})
+	box := inbox.New(db, inbox.Options{Consumer: "effects", SameMessages: true, Skipped: func(d *settle.Delivery) { skipped.add("%s", d.Body) }, Logger: discard})
 	require.NoError(t, box.CreateTable(t.Context()))
 	consume := func() { // a new group receives everything again
 		rt := &settle.Runtime{Logger: discard}
