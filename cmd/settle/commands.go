@@ -16,7 +16,7 @@ import (
 // defaultTable is the table name that the manual uses.
 const defaultTable = tableprefix.Jobs
 
-const publishHelp = `Input may be UTF-8, UTF-16 or UTF-32, with a BOM, and with LF, CRLF or CR. Blank lines are skipped.
+const publishHelp = `Input may be UTF-8, or UTF-16 with a BOM, with LF or CRLF line endings. Blank lines are skipped.
 A line, or a whole json input, is limited to 256 MiB. -format auto rejects binary input, a lone JSON
 array, and broken or multi-line JSON. -format json compacts the bodies.
 

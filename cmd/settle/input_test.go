@@ -33,7 +33,7 @@ func TestPublish_ReadsFilesAsPeopleSaveThem(t *testing.T) {
 	for content, flags := range map[string][]string{
 		"\uFEFF{\"a\":\"é\"}\n{\"a\":2}\n":             nil,
 		string(powerShell):                             nil,
-		"{\"a\":\"é\"}\r\r   \r{\"a\":2}":              {"-format", "jsonl"},
+		"{\"a\":\"é\"}\r\n\r\n   \r\n{\"a\":2}":        {"-format", "jsonl"},
 		"[\n  {\"a\": \"é\"},\n  {\"a\": 2}\n]":        {"-format", "json"},
 		"{\n  \"a\": \"é\"\n}\n{\n  \"a\": 2\n}":       {"-format", "json"},
 		`[0,{"a":"é"},{"a":2}]`:                        {"-format", "json", "-skip", "1"},

@@ -36,7 +36,7 @@ func readLines(t *text, o Options, yield func(Record) bool) error {
 				return err
 			}
 		}
-		if !yield(Record{Body: bytes.Clone(line), Line: t.line, Position: t.line}) {
+		if !yield(Record{Body: line, Line: t.line, Position: t.line}) {
 			return nil
 		}
 	}
@@ -88,8 +88,6 @@ func (k *lineKinds) add(line []byte, number int) error {
 	trimmed := bytes.TrimSpace(line)
 	isJSON := json.Valid(line)
 	switch {
-	case bytes.IndexByte(line, 0) >= 0:
-		return &Error{number, "NUL byte in text: the input is binary or mixes encodings", "save the file as UTF-8, or use " + useLines}
 	case !isJSON && startsJSON.Match(trimmed):
 		err := checkJSONLine(line, number)
 		err.Fix += ", or use " + useLines

@@ -1,5 +1,5 @@
-// Package records splits a file into message bodies. It accepts the encodings and line endings that
-// editors and shells produce, and rejects input that it would have to guess about.
+// Package records splits a file into message bodies. It accepts UTF-8, and UTF-16 with a byte order
+// mark, and rejects input that it would have to guess about.
 //
 // A format error can surface after earlier records were returned. A caller that must not act on a
 // bad file reads it to the end first.

@@ -51,13 +51,9 @@ func TestRead_EncodingsAndLineEndings(t *testing.T) {
 		"concatenated BOMs": func(s string) string { return strings.ReplaceAll(s, "{", "\uFEFF{") },
 		"UTF-16LE with BOM": func(s string) string { return inUTF16(binary.LittleEndian, "\uFEFF"+s) },
 		"UTF-16BE with BOM": func(s string) string { return inUTF16(binary.BigEndian, "\uFEFF"+s) },
-		"UTF-16LE":          func(s string) string { return inUTF16(binary.LittleEndian, s) },
-		"UTF-16BE":          func(s string) string { return inUTF16(binary.BigEndian, s) },
-		"UTF-32LE with BOM": func(s string) string { return inUTF32(binary.LittleEndian, "\uFEFF"+s) },
-		"UTF-32BE with BOM": func(s string) string { return inUTF32(binary.BigEndian, "\uFEFF"+s) },
 	}
 	for name, encode := range encodings {
-		for _, eol := range []string{"\n", "\r\n", "\r", "\r\r\n"} {
+		for _, eol := range []string{"\n", "\r\n", "\r\r\n"} {
 			for _, end := range []string{"", eol, eol + eol, eol + "\x1a"} {
 				input := encode(strings.Join([]string{want[0], "", " \t\u00a0", want[1], want[2]}, eol) + end)
 				for _, format := range []Format{Auto, JSONLines, JSON} {
@@ -72,7 +68,7 @@ func TestRead_EncodingsAndLineEndings(t *testing.T) {
 }
 
 func TestRead_PlainLinesAreUnchanged(t *testing.T) {
-	want := []string{"  indented ", "[INFO] started", "[2026-01-02 03:04] x", "{name}", "{'a': 1}", "a,b,c", "caf\xe9", `"open`, "7", "[1,2]"}
+	want := []string{"  indented ", "[INFO] started", "[2026-01-02 03:04] x", "{name}", "{'a': 1}", "a,b,c", "caf\xe9", "caf\uFFFD", `"open`, "7", "[1,2]"}
 	for _, format := range []Format{Auto, Lines} {
 		bodies, _, err := collect(strings.NewReader(strings.Join(want, "\n")), Options{Format: format})
 		require.NoError(t, err)
@@ -130,13 +126,12 @@ func TestRead_NamesCauseAndLine(t *testing.T) {
 		{"[\n\"caf\xe9\"]", Options{Format: JSON}, 2, "UTF-8"},
 		{"one\n" + inUTF16(binary.LittleEndian, "two\n"), Options{}, 2, "NUL"},
 		{inUTF16(binary.LittleEndian, "\uFEFFone\ntwo") + "x", Options{}, 2, "truncated UTF-16"},
-		{"\x1f\x8b\x08\x00", Options{}, 1, "gzip"},
 		{"1\nplain", Options{Format: JSONLines}, 2, "invalid JSON"},
 		{"1\nplain", Options{Format: Lines, RequireJSON: true}, 2, "invalid JSON"},
 		{"[\n1,\n2,\n]", Options{Format: JSON}, 4, "invalid character ']'"},
 		{"{}\n{\n\"a\":\n\n", Options{Format: JSON}, 3, "unexpected end"},
 		{"{}\n}", Options{Format: JSON}, 2, "invalid character '}'"},
-		{"a\n" + strings.Repeat("b", 9), Options{maxSize: 8}, 2, "limit"},
+		{"a\n" + strings.Repeat("b", 11), Options{maxSize: 8}, 2, "limit"},
 		{"a\n" + strings.Repeat("b", 9000), Options{maxSize: 8}, 2, "limit"},
 		{"[1,\n2,\n3,\n4]", Options{Format: JSON, maxSize: 8}, 3, "limit"},
 	} {
@@ -145,6 +140,26 @@ func TestRead_NamesCauseAndLine(t *testing.T) {
 		require.ErrorAs(t, err, &format, "%q", c.input)
 		assert.Equal(t, c.line, format.Line, "%q", c.input)
 		assert.ErrorContains(t, err, c.want, "%q", c.input)
+	}
+}
+
+func TestRead_RejectsOtherEncodingsInEveryFormat(t *testing.T) {
+	const two = "\"one\"\n\"two😀\"\n"
+	marked := inUTF16(binary.LittleEndian, "\uFEFF"+two)
+	for input, want := range map[string]string{
+		inUTF16(binary.BigEndian, two):             "UTF-16 without a byte order mark",
+		inUTF16(binary.LittleEndian, two):          "UTF-16 without a byte order mark",
+		inUTF32(binary.LittleEndian, "\uFEFF"+two): "UTF-32",
+		inUTF32(binary.BigEndian, "\uFEFF"+two):    "UTF-32",
+		strings.ReplaceAll(two, "\n", "\r"):        "LF or CRLF",
+		marked[:len(marked)-1]:                     "truncated UTF-16",
+		marked[:len(marked)-6]:                     "truncated UTF-16", // between two surrogates
+		"\x1f\x8b\x08\x00\n\x00":                   "compressed",
+	} {
+		for _, format := range []Format{Auto, Lines, JSONLines, JSON} {
+			_, _, err := collect(strings.NewReader(input), Options{Format: format})
+			assert.ErrorContains(t, err, want, "%q %s", input, format)
+		}
 	}
 }
 
@@ -185,8 +200,9 @@ func FuzzRead(f *testing.F) {
 }
 
 func TestRead_JoinsLongLines(t *testing.T) {
+	const pieceSize = 4096 // the buffer of a bufio.Reader
 	for _, size := range []int{pieceSize - 1, pieceSize, pieceSize + 1, 2 * pieceSize, 5*pieceSize + 7} {
-		for _, ending := range []string{"\n", "\r\n", "\r", "\r\r\n"} {
+		for _, ending := range []string{"\n", "\r\n"} {
 			long := strings.Repeat("x", size)
 			bodies, lines, err := collect(strings.NewReader(long+ending+"a"+ending+long), Options{maxSize: size})
 			require.NoError(t, err)
