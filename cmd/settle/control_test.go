@@ -33,8 +33,8 @@ func registerSources(t *testing.T, ctl *control.Control, sources ...settle.Sourc
 
 func TestControl_PausesAndLimitsByTheUsualNames(t *testing.T) {
 	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
-	assert.Contains(t, call(t, "", "pause", "orders").errs, "settle init -control")
-	_, err := q.Database().DB.Exec(t.Context(), mustCall(t, "schema", "-control"))
+	assert.Contains(t, call(t, "", "pause", "orders").errs, "settle init -tables control")
+	_, err := q.Database().DB.Exec(t.Context(), mustCall(t, "init", "-tables", "control"))
 	require.NoError(t, err)
 	ctl := control.New(q, control.Options{})
 	registerSources(t, ctl, q, new(settlemem.Broker).Queue("payments"))

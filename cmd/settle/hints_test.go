@@ -14,15 +14,6 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func TestInit_PointsFromStandardTableToJobs(t *testing.T) {
-	a := call(t, "", "init", "sqlite")
-	assert.Contains(t, a.errs, "-tables queue")
-	assert.NotContains(t, a.out, "-tables")
-	for _, flag := range []string{"-tables=queue", "-control", "-down"} {
-		assert.Empty(t, call(t, "", "init", flag, "sqlite").errs, flag)
-	}
-}
-
 func TestBatches_NameTheFixForSetupMistakes(t *testing.T) {
 	ctx := t.Context()
 	path := filepath.Join(t.TempDir(), "app.db")

@@ -71,7 +71,7 @@ func selectors(controls []string) string {
 
 // missingControl returns the error for a control table that does not exist. It names those that do.
 func (s *shell) missingControl(ctx context.Context) error {
-	const create = "create it with settle migrate -tables control (or the SQL from settle init -control) and use app.New or Runtime.Control in the service"
+	const create = "create it with settle migrate -tables control (or the SQL from settle init -tables control) and use app.New or Runtime.Control in the service"
 	name := s.controlTable()
 	db, end, err := s.openControlDatabase()
 	if err != nil {

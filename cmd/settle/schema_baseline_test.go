@@ -3,7 +3,6 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -48,7 +47,7 @@ func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 
 	assert.Empty(t, initFiles(t, "-tables", "all", "-baseline"))
 	assert.Empty(t, initFiles(t, "-tables", "all"))
-	assert.Equal(t, exitUsage, call(t, "", "init", "-baseline", "sqlite").code)
+	assert.Empty(t, initFiles(t, "-baseline"))
 }
 
 func TestInitBaseline_AppendsTheStepsAfterAnOlderBaseline(t *testing.T) {
@@ -69,33 +68,11 @@ func TestInitBaseline_LeavesExistingTablesToTheirSteps(t *testing.T) {
 
 func TestInitTables_DoesNotDropWhatAnEarlierFileCreated(t *testing.T) {
 	t.Chdir(t.TempDir())
-	initFiles(t)
-	initFiles(t, "-control")
+	require.NoError(t, os.WriteFile("000001_jobs.up.sql", nil, 0o600))
+	require.NoError(t, os.WriteFile("000002_settle_control.up.sql", nil, 0o600))
 	initFiles(t, "-tables", "queue,control")
 	for _, step := range []string{"jobs_v1", "jobs_snoozes_v6", "settle_control_v1"} {
 		assert.NotContains(t, migrationText(t, "*_"+step+".down.sql"), "DROP")
 	}
 	assert.Contains(t, migrationText(t, "*_jobs_steps_v14.down.sql"), "DROP")
-}
-
-func TestInit_DoesNotDropWhatAnEarlierFileCreated(t *testing.T) {
-	for _, first := range [][]string{nil, {"-tables", "queue"}, {"-tables", "queue", "-baseline"}} {
-		t.Chdir(t.TempDir())
-		initFiles(t, first...)
-		down := initFiles(t)[1]
-		assert.NotContains(t, migrationText(t, down), "DROP", "after settle init %v", first)
-	}
-}
-
-func TestInitOutbox_DownFileKeepsAnExistingTable(t *testing.T) {
-	t.Chdir(t.TempDir())
-	t.Setenv("SETTLE_URL", "sqlite:app.db")
-	db, err := sqlite.Open("app.db", sqlite.Options{})
-	require.NoError(t, err)
-	defer db.Close()
-	_, err = db.SQL().Exec("CREATE TABLE events (id varchar(32) PRIMARY KEY, destination text, payload text)")
-	require.NoError(t, err)
-	mustCall(t, "init", "-outbox", "events", "-dir", ".")
-	drops := regexp.MustCompile(`DROP TABLE .*`).FindAllString(migrationText(t, "*_events.down.sql"), -1)
-	assert.Equal(t, []string{`DROP TABLE IF EXISTS "events_receipts";`, `DROP TABLE IF EXISTS "events_relay";`}, drops)
 }

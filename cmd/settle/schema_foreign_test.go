@@ -1,8 +1,8 @@
 package main
 
 import (
-	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -42,28 +42,22 @@ func runScript(t *testing.T, db *engine.Database, script string) error {
 
 func TestInit_RejectsAnApplicationTable(t *testing.T) {
 	eachEmptyDatabase(t, func(t *testing.T, url string, db *engine.Database) {
-		for table, flags := range map[string][]string{
-			"jobs":           nil,
-			"settle_control": {"-control"},
-			"events":         {"-outbox", "events"},
-			"orders_relay":   {"-outbox", "orders"},
-			"schedules":      {"-tables", "schedule"},
+		for table, item := range map[string]string{
+			"jobs": "queue", "settle_control": "control", "events": "outbox=events", "orders_relay": "outbox=orders", "schedules": "schedule",
 		} {
-			args := append([]string{"-url", url, "init"}, flags...)
+			args := []string{"-url", url, "init", "-baseline", "-tables", item}
+			creation := regexp.MustCompile(`^[0-9]+_` + table + `_(baseline_)?v[0-9]+\.`)
 			var scripts []string
 			for _, path := range strings.Fields(mustCall(t, append(args, "-dir", t.TempDir())...)) {
-				text, err := os.ReadFile(path)
-				require.NoError(t, err)
-				scripts = append(scripts, string(text))
+				if creation.MatchString(filepath.Base(path)) {
+					scripts = append(scripts, migrationText(t, path))
+				}
 			}
-			require.Len(t, scripts, 2)
+			require.Len(t, scripts, 2, table)
 			require.NoError(t, runScript(t, db, scripts[0]), table)
 			require.NoError(t, runScript(t, db, scripts[1]), table)
 			require.NoError(t, runScript(t, db, scripts[1]), "%s is missing", table)
 			scripts = append(scripts, mustCall(t, args...))
-			if table != "schedules" {
-				scripts = append(scripts, mustCall(t, append(args, "-down")...))
-			}
 
 			sqltest.Exec(t, db, "CREATE TABLE "+table+" (id integer, queue integer, retry_after integer, unique_key integer, payload text)")
 			before := sqltest.DescribeTable(t, db, table)

@@ -2,11 +2,14 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
@@ -16,7 +19,7 @@ import (
 	"github.com/settlemq/settle/sqlq/inbox"
 )
 
-// This file is `settle init -tables`: the migrations of several tables as one set.
+// This file is `settle init`: the migrations of several tables as one set.
 
 const (
 	tableKinds   = "queue,batch,outbox,inbox,schedule,control" // those of -tables all
@@ -26,37 +29,35 @@ const (
 
 var migrationTools = map[string]sqlq.Tool{"golang-migrate": sqlq.GolangMigrate, "goose": sqlq.Goose}
 
-// schemaSet prints the migrations of the tables in -tables, or appends those that -dir lacks. A file's
+// schema prints the migrations of the tables in -tables, or appends those that -dir lacks. A file's
 // name identifies its step, so the numbers of existing files never change.
-func (s *shell) schemaSet(o initOptions) error {
-	tool, known := migrationTools[cmp.Or(o.tool, "golang-migrate")]
-	switch {
-	case !known:
-		return usageErrorf("-tool %s: use goose or golang-migrate", o.tool)
-	case o.outbox != "" || o.control || o.down:
-		return usageErrorf("-tables cannot be combined with -outbox, -control or -down")
+func (s *shell) schema(_ context.Context, cmd *cli.Command) error {
+	dir := cmd.String("dir")
+	tool, known := migrationTools[cmp.Or(cmd.String("tool"), "golang-migrate")]
+	if !known {
+		return usageErrorf("-tool %s: use goose or golang-migrate", cmd.String("tool"))
 	}
-	db, end, err := s.dialectOf(s.url)
+	db, end, err := s.dialectOf()
 	if err != nil {
 		return err
 	}
 	defer end()
 	var tables []*tableItem
 	var all sqlq.Migrations
-	for _, item := range tableItems(o.tables) {
+	for _, item := range tableItems(cmd.String("tables")) {
 		table, err := s.parseTableItem(db, item)
 		if err != nil {
 			return err
 		}
 		tables = append(tables, table)
-		all = append(all, table.stepsFor(o.dir, o.baseline)...)
+		all = append(all, table.stepsFor(dir, cmd.Bool("baseline"))...)
 	}
 	s.warnOfSplitSchema(tables)
 	for _, m := range all {
-		if o.dir == "" {
+		if dir == "" {
 			_, err = fmt.Fprintf(s.out, "-- %s\n%s\n", m.Name, sqlq.SQL(m.Up))
-		} else if files := m.Files(tool); !hasMigration(o.dir, files[0].Name) {
-			err = s.writeMigration(o.dir, files)
+		} else if files := m.Files(tool); !hasMigration(dir, files[0].Name) {
+			err = s.writeMigration(dir, files)
 		}
 		if err != nil {
 			return err
@@ -133,13 +134,14 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 	return &tableItem{kind: kind, name: name, version: version, steps: steps}, nil
 }
 
-// plainVersions holds the highest version that settle init creates without -tables, for each kind.
+// plainVersions holds the highest version that a file named NUMBER_TABLE.up.sql creates, for each kind.
+// Up to release 23184211, settle init wrote such files if -tables was not set.
 var plainVersions = map[string]int{"queue": 6, "outbox": 5, "control": 1}
 
 // stepsFor returns the steps that dir should have. Those up to the version of an existing table do
 // nothing; their files only record that.
 func (t *tableItem) stepsFor(dir string, baseline bool) sqlq.Migrations {
-	// A file of settle init without -tables has created the table, so only that file may drop it.
+	// If such a file has created the table, only that file may drop it.
 	created := 0
 	if hasMigration(dir, t.name+".up.sql") {
 		created = plainVersions[t.kind]

@@ -33,7 +33,8 @@ func TestInitTables_AppendsOnlyWhatTheDirectoryLacks(t *testing.T) {
 		}
 		return applied
 	}
-	assert.Equal(t, 1, migrate(), "a standard table from an earlier release")
+	require.NoError(t, db.Queue(sqlq.Standard("jobs", "emails")).CreateTable(t.Context()))
+	require.NoError(t, os.WriteFile("000001_jobs.up.sql", nil, 0o600))
 	assert.Positive(t, migrate("-tables", "queue@6,control"))
 	assert.Zero(t, migrate("-tables", "control,queue"))
 	assert.Positive(t, migrate("-tables", "all"))

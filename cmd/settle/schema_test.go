@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -34,21 +35,19 @@ func TestInit_NumbersMigrationAfterExistingFiles(t *testing.T) {
 		}
 		require.Zero(t, a.code, a.errs)
 		for _, suffix := range []string{".up.sql", ".down.sql"} {
-			found, err := filepath.Glob(want + suffix)
+			found, err := filepath.Glob(want + "_v1" + suffix)
 			require.NoError(t, err)
 			assert.Len(t, found, 1, "%s: %s", existing, a.out)
 		}
 	}
 }
 
-// The printed SQL creates tables that package outbox and the dead commands can use. The SQL from
-// -down drops them all.
-func TestInitOutbox_CreatesAndDropsUsableTables(t *testing.T) {
+// The printed SQL creates tables that package outbox and the dead commands can use.
+func TestInitOutbox_CreatesUsableTables(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.WriteFile("app.db", nil, 0o600))
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
-	up := mustCall(t, "init", "-outbox", "events")
-	down := mustCall(t, "init", "-outbox", "events", "-down")
+	up := mustCall(t, "init", "-tables", "outbox=events")
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
@@ -65,10 +64,24 @@ func TestInitOutbox_CreatesAndDropsUsableTables(t *testing.T) {
 	assert.Equal(t, "no such exchange", decodeAll[causeGroup](t, mustCall(t, "dead", "list", "-json", "outbox:events"))[0].Cause)
 	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-all", "outbox:events"))
 	assert.Empty(t, mustCall(t, "dead", "list", "-json", "outbox:events"))
+}
 
-	_, err = db.SQL().Exec(down)
+func TestInit_CreatesTheTablesOfAnAppByDefault(t *testing.T) {
+	t.Chdir(t.TempDir())
+	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
-	var left int
-	require.NoError(t, db.SQL().QueryRow("SELECT COUNT(*) FROM sqlite_master WHERE name LIKE 'events%'").Scan(&left))
-	assert.Zero(t, left)
+	defer db.Close()
+	_, err = db.SQL().Exec(mustCall(t, "init", "sqlite"))
+	require.NoError(t, err)
+	assertNothingToMigrate(t, db, app.Config{})
+}
+
+func TestInit_RejectsTheFlagsOfSingleTables(t *testing.T) {
+	t.Parallel()
+	for _, flag := range []string{"-down", "-outbox", "-control"} {
+		a := call(t, "", "init", flag, "sqlite")
+		assert.Equal(t, exitUsage, a.code, flag)
+		assert.Contains(t, a.errs, "not defined: "+flag+"; see settle init -help")
+		assert.Empty(t, a.out, flag)
+	}
 }

@@ -86,7 +86,7 @@ func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
 
 func TestStatus_ReportsOverdueSchedules(t *testing.T) {
 	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
-	assert.Contains(t, call(t, "", "status").errs, "settle init -control")
+	assert.Contains(t, call(t, "", "status").errs, "settle init -tables control")
 	require.NoError(t, control.New(q, control.Options{}).CreateTable(t.Context()))
 	require.NoError(t, (&schedule.Scheduler{DB: q}).CreateTable(t.Context()))
 	for entry, last := range map[string]time.Time{

@@ -51,7 +51,7 @@ func TestTablePrefix_CreatesTheTablesOfAnApp(t *testing.T) {
 		}
 	}
 	assert.Contains(t, mustCall(t, "-table-prefix", "a_", "init"), `"a_jobs"`)
-	assert.Contains(t, mustCall(t, "-table-prefix", "a_", "init", "-control"), `"a_settle_control"`)
+	assert.Contains(t, mustCall(t, "-table-prefix", "a_", "init"), `"a_settle_control"`)
 }
 
 func TestTablePrefix_ReachesOnlyItsService(t *testing.T) {
