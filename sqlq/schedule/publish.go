@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -24,6 +25,32 @@ type publication struct {
 // an [*overtakenError] if a row has changed since it was read. To publish a message, ctx must come from
 // scheduled.
 func (r *runner) publish(ctx context.Context, p *entryState, to Target, changes []change, msgs []settle.Message) (publication, error) {
+	result, headerErr := r.publishWithIDs(ctx, p, to, changes, msgs)
+	if len(msgs) == 0 || msgs[0].Headers[headers.Entry] == nil || !mayRejectHeaders(p, headerErr) {
+		return result, headerErr
+	}
+	result, err := r.publishWithIDs(ctx, p, to, changes, withoutInstants(msgs))
+	if err == nil {
+		r.warnedOfHeaders.Do(func() {
+			r.Logger.WarnContext(ctx, "schedule: runs published without their headers", "entry", p.Name, "reason", headerErr,
+				"hint", "InstantOf and the filter by schedule miss these jobs; let the target accept the x-settle-entry headers")
+		})
+	}
+	return result, err
+}
+
+// mayRejectHeaders reports whether a publish that has failed with err may succeed without the entry's headers. A
+// custom target need not mark its errors as permanent, so any of them counts after an earlier poll has failed too.
+func mayRejectHeaders(p *entryState, err error) bool {
+	if err == nil || isOvertaken(err) || errors.Is(err, errJobCrashed) || errors.Is(err, settle.ErrDuplicate) {
+		return false
+	}
+	_, located := p.To.(interface{ Place() settle.Place })
+	return settle.IsPermanent(err) || !located && p.failed > 0
+}
+
+// publishWithIDs is like publish, and asks a queue table for the ids of the jobs.
+func (r *runner) publishWithIDs(ctx context.Context, p *entryState, to Target, changes []change, msgs []settle.Message) (publication, error) {
 	queue, onTable := p.To.(sqlq.Queue)
 	if !onTable || p.withoutIDs || len(msgs) == 0 {
 		return r.commit(ctx, to, changes, msgs, "")

@@ -76,7 +76,7 @@ func (s *Scheduler) runNow(ctx context.Context, name string, last *time.Time) er
 		changes = append(changes, c)
 	}
 	return panics.Call(fmt.Sprintf("schedule: the Message or To of entry %q", entry.Name), func() error {
-		m := entry.Message(now)
+		m := entry.message(now)
 		m.Unique.Tell = m.Unique.Key != "" && !m.Unique.Replace
 		ctx := brokerjobs.Scheduled(ctx, brokerjobs.Run{Target: entry.To, Name: rand.Text()}) // the transaction may be repeated
 		msgs := []settle.Message{m}

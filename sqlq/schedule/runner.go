@@ -47,7 +47,7 @@ type runner struct {
 
 	rivalCheck, insertCheck, seedCheck, recordCheck outage.Check
 
-	warnedOfIDs sync.Once
+	warnedOfIDs, warnedOfHeaders sync.Once
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
@@ -411,7 +411,7 @@ func skipHint(w When, unique settle.Unique) string {
 func (p *entryState) messages(slots []time.Time) (msgs []settle.Message, err error) {
 	err = panics.Call(fmt.Sprintf("schedule: the Message of entry %q", p.Name), func() error {
 		for _, at := range slots {
-			m := p.Message(at)
+			m := p.message(at)
 			m.Unique.Tell = false // skipping a duplicate of the previous job is not an error
 			msgs = append(msgs, m)
 		}

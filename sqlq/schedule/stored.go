@@ -53,22 +53,6 @@ type Stored struct {
 	Err error
 }
 
-// The headers of a stored schedule's jobs.
-const (
-	headerSchedule = "x-settle-schedule"
-	headerInstant  = "x-settle-schedule-at" // in RFC 3339
-)
-
-// InstantOf returns the name of the stored schedule that has enqueued d, and the instant in UTC. For
-// [Store.RunNow], the instant is the time of that call. ok is false for any other message.
-func InstantOf(d *settle.Delivery) (name string, at time.Time, ok bool) {
-	at, err := stamp(d.Headers.Get(headerInstant)).time()
-	if err != nil {
-		return "", time.Time{}, false
-	}
-	return d.Headers.Get(headerSchedule), at, true
-}
-
 // maxStoredJob is the most bytes of a job's body and options. It bounds the size of a batch.
 const maxStoredJob = 64 << 10
 
