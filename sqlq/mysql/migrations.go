@@ -161,6 +161,15 @@ func eitherLiteral(condition, then, otherwise string) []string {
 	}
 }
 
+// IfColumn implements schema.ColumnsAlterer.
+func (dialect) IfColumn(t *engine.Table, column string, exists bool, alter string) []string {
+	condition := listed(t, "COLUMNS", "COLUMN_NAME = "+literal(column))
+	if !exists {
+		condition = "NOT " + condition
+	}
+	return eitherLiteral(condition, readableLiteral(alter), literal(doNothing))
+}
+
 func columnExists(t *engine.Table, r engine.Role) string {
 	return listed(t, "COLUMNS", "COLUMN_NAME = "+literal(t.ColumnName(r)))
 }

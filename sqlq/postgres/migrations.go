@@ -178,3 +178,13 @@ func (d dialect) TuneForRecord(t *engine.Table) (up, down string) {
 	name := engine.QuotedName(d, t.Schema, t.Name)
 	return fmt.Sprintf(set, name, recordFill), fmt.Sprintf(set, name, queueFill)
 }
+
+// IfColumn implements schema.ColumnsAlterer.
+func (d dialect) IfColumn(t *engine.Table, column string, exists bool, alter string) []string {
+	condition := fmt.Sprintf("EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(%s) AND attname = %s)",
+		literal(engine.QuotedName(d, t.Schema, t.Name)), literal(column))
+	if !exists {
+		condition = "NOT " + condition
+	}
+	return []string{doIf(condition, alter)}
+}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
@@ -59,8 +58,11 @@ func (s *Store) Name() string { return fmt.Sprintf("schedule: store %q", s.table
 
 func (s *Store) tableName() string { return cmp.Or(s.Table, tableprefix.StoredSchedules) }
 
-// storeVersion is above the steps of all older tables, so that the table can be appended to a set.
-const storeVersion = 21
+// The steps of the table. Each is above all steps of earlier releases, so that it comes last in a set.
+const (
+	storeVersion     = 21
+	storeRunsVersion = 23
+)
 
 // Migrations returns the table's schema as versioned steps, for Migrate or a migration tool.
 func (s *Store) Migrations() sqlq.Migrations {
@@ -68,15 +70,17 @@ func (s *Store) Migrations() sqlq.Migrations {
 	if err != nil {
 		return database.NoMigrations(t.DB, err)
 	}
-	all := t.Migrations(t.create())
-	all[0].Version = storeVersion
-	return all
+	target := &schema.Target{
+		Dialect: t.DB.Dialect.Name(), Table: schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}},
+		Columns: t.Columns, Create: t.create(), Added: t.addedColumns(),
+	}
+	return target.ExtendedMigrations(t.DB.Dialect, storeVersion, storeRunsVersion, "runs")
 }
 
 // describe validates the fields without I/O, and returns the table. Its DB is nil if that of s is.
 func (s *Store) describe() (*storeTable, error) {
 	t := &storeTable{table.Table{
-		Schema: s.TableSchema, Name: s.tableName(), Source: s.Name(), Kind: "schedule store", Columns: strings.Split(storeColumns, ", "),
+		Schema: s.TableSchema, Name: s.tableName(), Source: s.Name(), Kind: "schedule store", Columns: firstStoreColumns,
 	}}
 	if s.DB == nil || s.DB.Database() == nil {
 		return t, t.Reject("DB", "must not be nil", "set it to the result of postgres.Open, mysql.Open or sqlite.Open")

@@ -29,6 +29,10 @@ type storedRow struct {
 	name string
 	storedDefinition
 	storedState
+
+	queueOrigin int64
+	start, end  stamp // empty for none
+	spread      time.Duration
 }
 
 // storedState has the columns that change without a put. Rows with equal states share one UPDATE.
@@ -42,6 +46,9 @@ type storedState struct {
 	due       int64 // when a worker claims the row, in Unix microseconds; 0 means never
 	failures  int64 // consecutive
 	lastError string
+
+	lastRunOnce stamp
+	storedLink
 }
 
 // isPlaceholder reports whether the row was only inserted to lock its name.

@@ -22,54 +22,7 @@ import (
 // storeTable is the table of a [Store].
 type storeTable struct{ table.Table }
 
-const (
-	storeColumns = "schedule_name, times, zone, queue, missed, job_body, job_options, " +
-		"paused, next_instants, last_instant, run_requested, due_at, failures, last_error, failing"
-	setDefinition = "times = :times, zone = :zone, queue = :queue, missed = :missed, job_body = :body, job_options = :options"
-	setState      = "paused = :paused, next_instants = :upcoming, last_instant = :last, run_requested = :requested, " +
-		"due_at = :due, failures = :failures, last_error = :last_error, failing = :failing"
-)
-
 func (t *storeTable) isMySQL() bool { return t.DB.Dialect.Name() == "mysql" }
-
-// create returns the table's definition. The UNIQUE constraint is there for its index, which no other syntax
-// creates with the table. MySQL has a plain index, because it would lock gaps in a unique one.
-func (t *storeTable) create() string {
-	name := "text"
-	text := "text"
-	blob := "blob"
-	index := "UNIQUE (failing, due_at, schedule_name)"
-	engine := ""
-	switch t.DB.Dialect.Name() {
-	case "postgres":
-		name = `text COLLATE "C"`
-		blob = "bytea"
-	case "mysql": // binary types keep trailing spaces, and do not depend on a connection's character set
-		name = fmt.Sprintf("VARBINARY(%d)", maxName)
-		text = "MEDIUMBLOB"
-		blob = "MEDIUMBLOB"
-		index = "INDEX due (failing, due_at)"
-		engine = " ENGINE = InnoDB"
-	}
-	return fmt.Sprintf(`CREATE TABLE IF NOT EXISTS %s (
-    schedule_name %[2]s NOT NULL PRIMARY KEY,
-    times %[3]s NOT NULL,
-    zone %[2]s NOT NULL,
-    queue %[2]s NOT NULL,
-    missed smallint NOT NULL,
-    job_body %[4]s NOT NULL,
-    job_options %[3]s NOT NULL,
-    paused smallint NOT NULL,
-    next_instants %[3]s NOT NULL,
-    last_instant %[2]s NOT NULL,
-    run_requested %[2]s NOT NULL,
-    due_at bigint,
-    failures bigint NOT NULL,
-    last_error %[4]s NOT NULL,
-    failing smallint NOT NULL,
-    %[5]s
-)%[6]s`, t.Ref(), name, text, blob, index, engine)
-}
 
 // locate binds the table to its schema, whatever the search path of a later session.
 func (t *storeTable) locate(ctx context.Context, ex driver.Execer) (err error) {
@@ -87,6 +40,10 @@ func (t *storeTable) explain(ctx context.Context, ex driver.Execer, doing string
 		if invalid, ok := errors.AsType[*settle.ConfigError](t.CheckColumns(found)); ok && unread == nil {
 			invalid.Fix = "pass the store's Migrations to Migrate, or correct the name; " + schema.IfPrefixedFix
 			return invalid
+		}
+		if missing := schema.MissingColumns(t.addedColumns(), found); len(missing) > 0 && unread == nil {
+			return t.Reject("Table", fmt.Sprintf("the table has no column %q: it lacks migration %d", missing[0].Name, storeRunsVersion),
+				"call Migrate with the store's Migrations, run settle migrate -tables stored-schedule, or apply the step with your migration tool")
 		}
 	}
 	return t.Explain(doing, err)
@@ -128,46 +85,15 @@ func bit(set bool) int64 {
 	return 0
 }
 
-// stateArgs returns the parameters of setState.
-func stateArgs(s storedState) schema.Args {
-	args := schema.Args{
-		"paused": bit(s.paused), "upcoming": s.upcoming, "last": string(s.last), "requested": string(s.requested), "due": nil,
-		"failures": s.failures, "last_error": []byte(s.lastError), "failing": bit(s.failures > 0),
-	}
-	if s.due != 0 {
-		args["due"] = s.due
-	}
-	return args
-}
-
-// rowArgs returns the parameters of setDefinition and setState, and the name.
-func (t *storeTable) rowArgs(r *storedRow) schema.Args {
-	args := stateArgs(r.storedState)
-	args["name"] = t.text(r.name)
-	args["times"] = t.text(r.times.expression)
-	args["zone"] = t.text(r.times.zone)
-	args["queue"] = t.text(r.queue)
-	args["missed"] = r.missed
-	args["body"] = []byte(r.body)
-	args["options"] = t.text(r.options)
-	return args
-}
-
 // selectRows returns the rows of a query that continues with from, and the database's time. The time is zero
 // if there is no row.
 func (t *storeTable) selectRows(ctx context.Context, ex driver.Execer, from string, args schema.Args) (all []*storedRow, now time.Time, err error) {
-	err = t.Query(ctx, ex, fmt.Sprintf("SELECT %s, %s FROM %s", storeColumns, t.Clock(), from), args, func(rows driver.Rows) error {
-		r := new(storedRow)
-		var paused, failing, clock int64
-		var due sql.NullInt64
-		var body, lastError []byte
-		err := rows.Scan(&r.name, &r.times.expression, &r.times.zone, &r.queue, &r.missed, &body, &r.options,
-			&paused, &r.upcoming, (*string)(&r.last), (*string)(&r.requested), &due, &r.failures, &lastError, &failing, &clock)
-		r.body = string(body)
-		r.paused = paused != 0
-		r.due = due.Int64
-		r.lastError = string(lastError)
-		all = append(all, r)
+	var row storedRow
+	var clock int64
+	dest := append(scanInto(storeColumns, &row), &clock)
+	err = t.Query(ctx, ex, fmt.Sprintf("SELECT %s, %s FROM %s", columnNames(storeColumns), t.Clock(), from), args, func(rows driver.Rows) error {
+		err := rows.Scan(dest...)
+		all = append(all, new(row))
 		now = time.UnixMicro(clock)
 		return err
 	})
@@ -182,7 +108,7 @@ func (t *storeTable) reserve(ctx context.Context, tx driver.Execer, name string)
 		onConflict = "ON DUPLICATE KEY UPDATE paused = paused"
 	}
 	_, err := t.Exec(ctx, tx, fmt.Sprintf("INSERT INTO %s (%s) VALUES (:name, '', '', '', 0, '', '', 0, '', '', '', NULL, 0, '', 0) %s",
-		t.Ref(), storeColumns, onConflict), schema.Args{"name": t.text(name)})
+		t.Ref(), strings.Join(firstStoreColumns, ", "), onConflict), schema.Args{"name": t.text(name)})
 	return err
 }
 
@@ -208,7 +134,8 @@ func (t *storeTable) execOne(ctx context.Context, tx driver.Execer, text string,
 
 // update writes a locked row that has changed.
 func (t *storeTable) update(ctx context.Context, tx driver.Execer, r *storedRow) error {
-	return t.execOne(ctx, tx, fmt.Sprintf("UPDATE %s SET %s, %s WHERE schedule_name = :name", t.Ref(), setDefinition, setState), t.rowArgs(r))
+	args := schema.Args{"name": t.text(r.name)}
+	return t.execOne(ctx, tx, fmt.Sprintf("UPDATE %s SET %s WHERE schedule_name = :name", t.Ref(), t.assign(storeColumns[1:], r, args)), args)
 }
 
 // remove deletes a locked row.
@@ -246,8 +173,9 @@ func (t *storeTable) saveStates(ctx context.Context, tx driver.Execer, rows []*s
 	var steps []driver.Step
 	var changed int64
 	for state, names := range groups {
-		args := stateArgs(state)
-		step, err := t.Step(fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.through("PRIMARY"), setState, t.named(names, args)), args)
+		args := schema.Args{}
+		set := t.assign(stateColumns, &storedRow{storedState: state}, args)
+		step, err := t.Step(fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.through("PRIMARY"), set, t.named(names, args)), args)
 		if err != nil {
 			return err
 		}

@@ -269,7 +269,7 @@ func TestStoreMigrations_ComeLastInAnExistingSet(t *testing.T) {
 	for _, added := range []sqlq.Migrations{store, store.AddedAfter(before[len(before)-1].Version)} {
 		after, err := sqlq.Combine(storeQueue(db).Migrations(), (&Scheduler{DB: db}).Migrations(), added)
 		require.NoError(t, err)
-		require.Len(t, after, len(before)+1)
+		require.Len(t, after, len(before)+2)
 		assert.Equal(t, "stored_schedules", after[len(before)].Name)
 	}
 }

@@ -48,8 +48,9 @@ type CatalogErrors interface {
 type Target struct {
 	Dialect string // the name of the dialect that the migrations are for
 	Table   Table
-	// Columns lists the columns of a table that has only one version. Such a table is never altered.
+	// Columns lists the first columns of a table that is never altered, except to gain Added.
 	Columns []string
+	Added   []AddedColumn
 	// Create creates a table whose columns have no roles.
 	Create string
 	// Beside names a table whose schema this table shares, if it names no schema.
@@ -87,7 +88,7 @@ func (g *Target) TableChanges(ctx context.Context, d Migrator, ex driver.Execer)
 			return nil, g.foreign(fmt.Sprintf("it has no column %q, only %s", name, columnNames(found)))
 		}
 	}
-	return nil, nil
+	return alterColumns(d, &t, MissingColumns(g.Added, found)).Up, nil
 }
 
 func (g *Target) foreign(evidence string) error {
@@ -99,7 +100,8 @@ func (g *Target) foreign(evidence string) error {
 func (g *Target) creation(ctx context.Context, d Migrator, ex driver.Execer, t Table) ([]string, error) {
 	if g.Create != "" {
 		written := QuotedName(d, g.Table.Schema, t.Name)
-		return []string{strings.Replace(g.Create, written, QuotedName(d, t.Schema, t.Name), 1)}, nil
+		create := strings.Replace(g.Create, written, QuotedName(d, t.Schema, t.Name), 1)
+		return append([]string{create}, alterColumns(d, &t, g.Added).Up...), nil
 	}
 	if g.Columns != nil {
 		return Inspector{Dialect: d}.CreateStatements(ctx, ex, &t)
