@@ -38,7 +38,7 @@ func TestBreaker_OpensTriesAndCloses(t *testing.T) {
 		synctest.Wait()
 		status := sub.Status()
 		assert.Equal(t, StatePaused, status.State)
-		assert.False(t, status.PauseAsked)
+		assert.False(t, status.PauseRequested)
 		assert.ErrorIs(t, status.Err, errTest)
 		begun := handled.Load()
 		require.LessOrEqual(t, begun, int64(7), "the other worker may already have started a handler")

@@ -93,7 +93,7 @@ var (
 )
 
 // ConfigError reports an invalid setting, or a server error that affects every message, such as a
-// missing privilege, table, queue or column. At start, Run returns it immediately unless MayPass is
+// missing privilege, table, queue or column. At start, Run returns it immediately unless Transient is
 // set. After a subscription has opened once, the runtime keeps reopening it with exponential
 // backoff instead.
 type ConfigError struct {
@@ -102,9 +102,9 @@ type ConfigError struct {
 	Reason  string // why the setting is invalid
 	Fix     string // how to fix it
 	Err     error  // the underlying error, or nil
-	// MayPass reports that the error may be temporary, such as a connection limit. Run then retries
+	// Transient reports that the error may be temporary, such as a connection limit. Run then retries
 	// until StartTimeout.
-	MayPass bool
+	Transient bool
 }
 
 func (e *ConfigError) Error() string {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestIsFatalConfigError(t *testing.T) {
-	mayPass := &ConfigError{MayPass: true}
+	mayPass := &ConfigError{Transient: true}
 	for _, c := range []struct {
 		err  error
 		want bool

@@ -117,7 +117,7 @@ func (rt *Runtime) Observe(o Observer) {
 //
 // Run returns nil after a clean drain, and a [*DrainError] if work was unfinished. If a source
 // cannot be opened at start, Run closes the other sources and returns all errors joined. It returns
-// a [*ConfigError] immediately unless MayPass is set, and any other error after StartTimeout. After
+// a [*ConfigError] immediately unless Transient is set, and any other error after StartTimeout. After
 // the start, a failed source is reopened indefinitely unless FailFast is set.
 //
 // Sources, services and handlers get the values of ctx, such as a tenant, also during the drain. An

@@ -259,7 +259,7 @@ func (sub *Subscription) watchedState(limits Attention, status Status) symptom.S
 		Batch:      sub.reg.Batch,
 		InFlight:   status.InWork,
 		Held:       status.Held + status.Parked,
-		Open:       status.State == StateOpen && !status.PauseAsked && !status.SharedPause,
+		Open:       status.State == StateOpen && !status.PauseRequested && !status.SharedPause,
 		Limited:    status.Limited,
 		Interval:   sub.reg.BatchWait + symptom.Interval(sub.options.Rate.PerSecond, sub.reg.Batch),
 	}

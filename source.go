@@ -28,7 +28,7 @@ type Source interface {
 	// Open starts one session for the registration.
 	//
 	// A [*ConfigError] means that the source cannot work with these settings. It fails the start of
-	// Run unless MayPass is set; after a session has been open, it is retried with backoff. Any
+	// Run unless Transient is set; after a session has been open, it is retried with backoff. Any
 	// other error must name the source, means that the server is unavailable, and is retried.
 	//
 	// Open must return promptly when ctx ends and leave nothing running after an error. The session

@@ -341,13 +341,13 @@ func (sub *Subscription) checkSession(s *session) error {
 	}
 }
 
-// isFatalConfigError reports whether err wraps a ConfigError without MayPass.
+// isFatalConfigError reports whether err wraps a ConfigError without Transient.
 func isFatalConfigError(err error) bool {
 	switch e := err.(type) {
 	case nil:
 		return false
 	case *ConfigError:
-		return !e.MayPass
+		return !e.Transient
 	case interface{ Unwrap() error }:
 		return isFatalConfigError(e.Unwrap())
 	case interface{ Unwrap() []error }:

@@ -48,7 +48,7 @@ func TestPause_WaitsForHandlersAndReleasesPrefetched(t *testing.T) {
 				assert.ElementsMatch(t, []string{"b release", "c release"}, actions(f.session(1).settlements()))
 				assert.Empty(t, paused, "a handler runs")
 				assert.Equal(t, StateOpen, sub.Status().State)
-				assert.True(t, sub.Status().PauseAsked)
+				assert.True(t, sub.Status().PauseRequested)
 				close(finish)
 				require.NoError(t, <-paused)
 				assert.Contains(t, actions(f.session(1).settlements()), "a ack")
@@ -60,7 +60,7 @@ func TestPause_WaitsForHandlersAndReleasesPrefetched(t *testing.T) {
 				require.NoError(t, sub.Pause(t.Context()), "again")
 
 				sub.Resume()
-				assert.False(t, sub.Status().PauseAsked)
+				assert.False(t, sub.Status().PauseRequested)
 				synctest.Wait()
 				require.NotNil(t, f.session(2))
 				f.session(2).incoming <- deliveries("b", "c")

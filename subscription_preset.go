@@ -22,7 +22,7 @@ func (sub *Subscription) leaveOutMaxCrashes(err error) bool {
 		return false
 	}
 	config, ok := errors.AsType[*ConfigError](err)
-	if !ok || config.MayPass || config.Err != nil || config.Setting != settingname.MaxCrashes {
+	if !ok || config.Transient || config.Err != nil || config.Setting != settingname.MaxCrashes {
 		return false
 	}
 	sub.reg.MaxCrashes = 0

@@ -39,15 +39,15 @@ type Status struct {
 	Place  Place
 	State  State
 	Since  time.Time // when the state was entered
-	// PauseAsked reports that Pause was called and Resume was not. State becomes StatePaused once
+	// PauseRequested reports that Pause was called and Resume was not. State becomes StatePaused once
 	// no handler is running, and StateOpen once a session is open after Resume.
-	PauseAsked bool
-	Err        error  // why the subscription is not open, or nil
-	InWork     int    // in-flight deliveries: running or waiting for a worker
-	Held       int    // deliveries waiting in memory for a delay or a settlement retry
-	Parked     int    // deliveries whose settlement the server rejects
-	Limited    bool   // Options.Rate or a shared limit is delaying the next delivery
-	Counts     Counts // totals since Run started
+	PauseRequested bool
+	Err            error  // why the subscription is not open, or nil
+	InWork         int    // in-flight deliveries: running or waiting for a worker
+	Held           int    // deliveries waiting in memory for a delay or a settlement retry
+	Parked         int    // deliveries whose settlement the server rejects
+	Limited        bool   // Options.Rate or a shared limit is delaying the next delivery
+	Counts         Counts // totals since Run started
 	// SharedPause reports that the queue is paused in all processes, through Runtime.Control.
 	SharedPause bool
 	// TooManyLimitedKeys reports that, within the last 10 s, more keys were at a shared limit than the
@@ -139,7 +139,7 @@ func (sub *Subscription) Status() Status {
 	limits := sub.gate
 	events := maps.Clone(sub.events)
 	sub.mu.Unlock()
-	now.PauseAsked, now.SharedPause = sub.pause.requested()
+	now.PauseRequested, now.SharedPause = sub.pause.requested()
 	of := func(a Action) int64 { return sub.counts[a].Load() }
 	now.Counts = Counts{Ack: of(ActionAck), Drop: of(ActionDrop), Retry: of(ActionRetry), DeadLetter: of(ActionDeadLetter), Release: of(ActionRelease), Failed: of(0), Events: events, Snooze: of(ActionSnooze)}
 	if now.State != StateEnded {

@@ -143,10 +143,10 @@ func TestReopen_RetriesAfterConfigError(t *testing.T) {
 	})
 }
 
-// A ConfigError with MayPass, such as a connection limit, is retried even with FailFast. At startup
+// A ConfigError with Transient, such as a connection limit, is retried even with FailFast. At startup
 // the retries end at StartTimeout. Later they continue indefinitely.
 func TestOpen_RetriesConfigErrorThatMayPass(t *testing.T) {
-	full := &ConfigError{Source: "queue", Setting: "URL", Reason: "a limit of connections is reached", MayPass: true}
+	full := &ConfigError{Source: "queue", Setting: "URL", Reason: "a limit of connections is reached", Transient: true}
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		f.open = func(n int) error {

@@ -105,5 +105,5 @@ func (b *Base) prepare(ctx context.Context, source brokerjobs.Source, o settle.O
 // mayPass reports whether a start that failed with err can succeed without a change of settings.
 func mayPass(err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return !ok || config.MayPass
+	return !ok || config.Transient
 }

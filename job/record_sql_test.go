@@ -342,7 +342,7 @@ func TestStep_IsStoredAfterALeaseRenewal(t *testing.T) {
 		id := s.submit(t, func(ctx context.Context, d *settle.Delivery) error {
 			return errOf(job.Step(ctx, "slow", func(ctx context.Context) (int, error) {
 				claimed, err := s.queue.Get(ctx, d.ID)
-				s.await(t, d.ID, func(i sqlq.Info) bool { return i.Held.After(claimed.Held) })
+				s.await(t, d.ID, func(i sqlq.Info) bool { return i.LeasedUntil.After(claimed.LeasedUntil) })
 				return 0, err
 			}))
 		})

@@ -157,7 +157,7 @@ func storedResult(ctx context.Context, queue sqlq.Queue, id string, get getFunc)
 		return nil, fmt.Errorf("%w; it was purged, deleted or moved to a dead-letter table, or its transaction has not committed", err)
 	case err != nil:
 		return nil, err
-	case info.State != sqlq.StateProcessed && info.State != sqlq.StateElsewhere:
+	case info.State != sqlq.StateCompleted && info.State != sqlq.StateElsewhere:
 		return nil, ErrNotFinished
 	case info.State == sqlq.StateElsewhere && info.Final != sqlq.FinalDead: // the ack of a dead letter is no success
 		return nil, fmt.Errorf("%w: it is in the queue %q; pass that queue, unless it holds dead letters", sqlq.ErrNotFound, info.Group)

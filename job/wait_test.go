@@ -117,7 +117,7 @@ func (q *mirroredQueue) Get(ctx context.Context, id string) (sqlq.Info, error) {
 	if q.gets < 3 {
 		return q.Queue.Get(ctx, id)
 	}
-	return sqlq.Info{State: sqlq.StateProcessed, Final: sqlq.FinalSucceeded, Result: fmt.Append(nil, q.gets)}, nil
+	return sqlq.Info{State: sqlq.StateCompleted, Final: sqlq.FinalSucceeded, Result: fmt.Append(nil, q.gets)}, nil
 }
 
 func TestWait_PollsACustomQueueThroughGet(t *testing.T) {

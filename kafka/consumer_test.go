@@ -86,7 +86,7 @@ func TestOpen_NamesTheFix(t *testing.T) {
 		require.ErrorAs(t, err, &config)
 		assert.Equal(t, setting, config.Setting)
 		assert.Contains(t, config.Fix, fix)
-		assert.False(t, config.MayPass)
+		assert.False(t, config.Transient)
 	}
 	with := func(edit func(*Subscription)) Subscription {
 		edited := s

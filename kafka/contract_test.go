@@ -237,7 +237,7 @@ func TestContract_RetryTopic(t *testing.T) {
 	t.Parallel()
 	settletest.Run(t, profile{service: services.Kafka, retryTopic: true, only: []settletest.Rule{
 		settletest.RuleDelay, settletest.RuleDelayCap, settletest.RuleSnooze, settletest.RuleSnoozeCount, settletest.RuleSnoozeRestart,
-		settletest.RuleExpires, settletest.RuleDrainHolds, settletest.RuleDeadSendBack,
+		settletest.RuleExpires, settletest.RuleDrainHolds, settletest.RuleDeadRedrive,
 	}}.fixture(t))
 }
 

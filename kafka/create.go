@@ -176,7 +176,7 @@ func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use
 	}
 	return &settle.ConfigError{
 		Source: s.Name(), Setting: use.setting, Fix: fix, Err: err,
-		Reason:  fmt.Sprintf("cannot create topic %q (%s)", use.name, cmp.Or(response.ErrMessage, "the broker rejected the request")),
-		MayPass: errors.Is(err, kerr.InvalidReplicationFactor), // a broker may be restarting
+		Reason:    fmt.Sprintf("cannot create topic %q (%s)", use.name, cmp.Or(response.ErrMessage, "the broker rejected the request")),
+		Transient: errors.Is(err, kerr.InvalidReplicationFactor), // a broker may be restarting
 	}
 }

@@ -37,7 +37,7 @@ func (b *Broker) connectionError(source string, err error) error {
 		config.Setting = "Config.TokenSource"
 		config.Reason = "it failed"
 		config.Fix = "make it return a valid token"
-		config.MayPass = true
+		config.Transient = true
 	case errors.Is(err, kerr.SaslAuthenticationFailed):
 		config.Setting = "Config.SASL"
 		config.Reason = "the broker rejected the credentials"
@@ -59,7 +59,7 @@ func (b *Broker) connectionError(source string, err error) error {
 		config.Setting = "Config.Brokers"
 		config.Reason = "the listener did not accept the connection"
 		config.Fix = "set Config.TLS and Config.SASL to match the listener's security protocol"
-		config.MayPass = true
+		config.Transient = true
 	default:
 		return fmt.Errorf("%s: %w", source, config.Err)
 	}

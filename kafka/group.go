@@ -112,7 +112,7 @@ func (c *consumer) topicName(name string, id [16]byte) string {
 // topicError is like groupError, and also recognizes a missing or forbidden topic.
 func (c *consumer) topicError(topic string, err error) error {
 	if reason, fix := topicProblem(topic, err, kmsg.ACLOperationRead); reason != "" && topic != "" {
-		return &settle.ConfigError{Source: c.source.Name(), Setting: settingname.Topic, Reason: reason, Fix: fix, Err: err, MayPass: true}
+		return &settle.ConfigError{Source: c.source.Name(), Setting: settingname.Topic, Reason: reason, Fix: fix, Err: err, Transient: true}
 	}
 	return c.source.groupError(err)
 }
@@ -121,7 +121,7 @@ func (c *consumer) topicError(topic string, err error) error {
 // connection that a restarting broker closes does not.
 func endsSession(err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return ok && (!config.MayPass || config.Setting == settingname.Topic)
+	return ok && (!config.Transient || config.Setting == settingname.Topic)
 }
 
 // deniesCopies reports whether err means that a permission on RetryTopic or RedriveTopic was withdrawn.

@@ -146,9 +146,9 @@ func TestOutbox_RelaysInOrderAndDeadLettersARejectedMessage(t *testing.T) {
 	assert.Equal(t, HeaderValues{"a", "b"}, deliveryOf(byKey["delayed"][0]).Headers["hop"])
 	assert.NotEmpty(t, deliveryOf(byKey["delayed"][0]).ID)
 	assert.Equal(t, [][]byte{nil, {}}, [][]byte{byKey["nil"][0].Value, byKey["empty"][0].Value}, "only a nil body is a tombstone")
-	aside, err := box.SetAside(t.Context(), 10)
+	aside, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{})
 	require.NoError(t, err)
-	assert.Contains(t, aside[0].Reason, "max.message.bytes")
+	assert.Contains(t, aside[0].Cause, "max.message.bytes")
 }
 
 func TestInbox_AppliesEachMessageOnce(t *testing.T) {

@@ -200,11 +200,11 @@ func (s *Subscription) groupError(err error) error {
 	case errors.Is(err, kerr.InconsistentGroupProtocol):
 		config.Reason = "the group has members that do not use the cooperative-sticky assignor"
 		config.Fix = "stop those consumers first, or use another group"
-		config.MayPass = true
+		config.Transient = true
 	case errors.Is(err, kerr.GroupMaxSizeReached):
 		config.Reason = "the group is full"
 		config.Fix = "run fewer consumers, or raise the broker's group.max.size"
-		config.MayPass = true
+		config.Transient = true
 	case errors.Is(err, kerr.InvalidSessionTimeout):
 		config.Setting = "SessionTimeout"
 		config.Reason = fmt.Sprintf("the broker rejects %v", s.sessionTimeout())

@@ -94,8 +94,8 @@ func (s *Subscription) createJobTopic(ctx context.Context) error {
 	}
 	return &settle.ConfigError{
 		Source: s.Name(), Setting: settingname.Topic, Fix: fix, Err: err,
-		Reason:  fmt.Sprintf("cannot create topic %q (%s)", s.Topic, cmp.Or(response.ErrMessage, "the broker rejected the request")),
-		MayPass: errors.Is(err, kerr.InvalidReplicationFactor), // a broker may be restarting
+		Reason:    fmt.Sprintf("cannot create topic %q (%s)", s.Topic, cmp.Or(response.ErrMessage, "the broker rejected the request")),
+		Transient: errors.Is(err, kerr.InvalidReplicationFactor), // a broker may be restarting
 	}
 }
 

@@ -57,7 +57,7 @@ func TestOpen_TopicLimitIsTemporary(t *testing.T) {
 			})
 			var config *settle.ConfigError
 			require.ErrorAs(t, err, &config)
-			assert.True(t, config.MayPass)
+			assert.True(t, config.Transient)
 			assert.Contains(t, config.Fix, c.wantText)
 			release()
 			require.NoError(t, runOnce(t, s, options, time.Minute))
@@ -125,7 +125,7 @@ func TestOpen_TokenSourceFailureIsTemporary(t *testing.T) {
 			settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
 		var config *settle.ConfigError
 		require.ErrorAs(t, err, &config)
-		assert.True(t, config.MayPass)
+		assert.True(t, config.Transient)
 		assert.ErrorContains(t, err, wantText)
 	}
 }

@@ -225,7 +225,7 @@ func (p profile) gaps() map[settletest.Rule]string {
 		}
 		for _, r := range []settletest.Rule{
 			settletest.RuleDeadLetter, settletest.RuleDeadLetterHeaders, settletest.RuleBodies, settletest.RuleRefusedDeadLetter, settletest.RuleCause,
-			settletest.RuleDeadList, settletest.RuleDeadFilter, settletest.RuleDeadSendBack, settletest.RuleDeadAgain, settletest.RuleDeadStopped, settletest.RuleDeadRefused, settletest.RuleDepth,
+			settletest.RuleDeadList, settletest.RuleDeadFilter, settletest.RuleDeadRedrive, settletest.RuleDeadAgain, settletest.RuleDeadStopped, settletest.RuleDeadRefused, settletest.RuleDepth,
 		} {
 			gaps[r] = "a dead letter comes with a cap, which needs CountedCopies here"
 		}
@@ -247,7 +247,7 @@ func TestContractKeyShared(t *testing.T) {
 	f.Ordered = ordered(services.Pulsar)
 	// TestContractShared runs every rule. Outside the long suite, this profile adds only those that
 	// depend on counted copies. The handover has its own queues, and always runs.
-	runRules(t, f, settletest.RuleRestarts, settletest.RuleAttempt, settletest.RuleSeverAttempt, settletest.RuleCap, settletest.RuleDeadSendBack,
+	runRules(t, f, settletest.RuleRestarts, settletest.RuleAttempt, settletest.RuleSeverAttempt, settletest.RuleCap, settletest.RuleDeadRedrive,
 		settletest.RuleSnooze, settletest.RuleSnoozeCount, settletest.RuleSnoozeRestart)
 }
 

@@ -128,7 +128,7 @@ func (q *deadLetters) walkError(err error) error {
 		return err
 	case isTypeConflict(err):
 		return &settle.ConfigError{
-			Source: q.Name(), Setting: "DeadLetterSubscription", MayPass: true, Err: err,
+			Source: q.Name(), Setting: "DeadLetterSubscription", Transient: true, Err: err,
 			Reason: "the dead-letter subscription has a consumer of another type",
 			Fix:    "stop that consumer for now, or change it to Shared",
 		}

@@ -167,7 +167,7 @@ func classify(err error, permission string) diagnosis {
 }
 
 // configError returns the diagnosis as a ConfigError, or nil if the broker is unavailable. A rejection
-// is marked MayPass, because its cause may be unknown.
+// is marked Transient, because its cause may be unknown.
 func (f diagnosis) configError(source, setting string, err error) error {
 	switch f.kind {
 	case kindUnavailable:
@@ -177,7 +177,7 @@ func (f diagnosis) configError(source, setting string, err error) error {
 		f.reason = cmp.Or(f.reason, "the broker rejected the request")
 		f.fix = cmp.Or(f.fix, "check the broker's error and log")
 	}
-	return &settle.ConfigError{Source: source, Setting: setting, Reason: f.reason, Fix: f.fix, Err: err, MayPass: f.temporary}
+	return &settle.ConfigError{Source: source, Setting: setting, Reason: f.reason, Fix: f.fix, Err: err, Transient: f.temporary}
 }
 
 // asRefused returns a send error as a RefusedError, or nil if the broker is unavailable. The reason

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -86,10 +87,10 @@ func TestOutbox_RejectedRecordDoesNotBlockOthers(t *testing.T) {
 			for _, name := range others {
 				assert.LessOrEqual(t, len(got.attemptsOf(name)), 2, name)
 			}
-			aside, err := box.SetAside(t.Context(), 10)
+			aside, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{})
 			require.NoError(t, err)
 			require.Len(t, aside, 1)
-			assert.Contains(t, aside[0].Reason, c.reason)
+			assert.Contains(t, aside[0].Cause, c.reason)
 			assert.Zero(t, logged.count("is away"))
 		})
 	}

@@ -30,7 +30,7 @@ func TestPrepare_WaitsForTheSubscriptionName(t *testing.T) {
 	var inUse *settle.ConfigError
 	require.ErrorAs(t, s.Prepare(testContext(t), settle.Options{}), &inUse)
 	assert.GreaterOrEqual(t, time.Since(began), (typeTries-1)*typePause)
-	assert.True(t, inUse.MayPass)
+	assert.True(t, inUse.Transient)
 
 	require.NoError(t, check.CloseConsumer())
 	publish(t, s, "a")

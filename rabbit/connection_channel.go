@@ -144,7 +144,7 @@ func (c *conn) channelError(err error, open int) error {
 		return fmt.Errorf("rabbit: cannot open a channel on %s: %w", c.addr, err)
 	}
 	why := &settle.ConfigError{
-		Source: "rabbit: " + c.addr, Setting: "URLs", Reason: "channel limit reached for this user", MayPass: true,
+		Source: "rabbit: " + c.addr, Setting: "URLs", Reason: "channel limit reached for this user", Transient: true,
 		Fix: "raise the user's max-channels limit, or use fewer sources and publishers", Err: err,
 	}
 	c.broker.recordChannelLimit(&channelLimit{conn: c, open: open, ttl: minLimitTTL, err: why})

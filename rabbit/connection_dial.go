@@ -141,13 +141,13 @@ func (b *Broker) loginError(n *node, user string, reply *amqp.Error) *settle.Con
 	case strings.Contains(words, "limit (") && strings.HasSuffix(words, "is reached"):
 		b.side.shared.Store(true)
 		// The server may still count a connection that this client has lost.
-		return &settle.ConfigError{MayPass: true, Reason: "connection limit reached", Fix: "raise the limit of the user, vhost or node, or close other connections"}
+		return &settle.ConfigError{Transient: true, Reason: "connection limit reached", Fix: "raise the limit of the user, vhost or node, or close other connections"}
 	case strings.HasSuffix(words, "not found"):
 		return &settle.ConfigError{Reason: fmt.Sprintf("the server has no vhost %q", vhost), Fix: "check the path of the URL, or create the vhost"}
 	case reVhostDenied.MatchString(words), strings.HasSuffix(words, "..."): // the server truncates long names
 		return &settle.ConfigError{Reason: fmt.Sprintf("user %q may not use vhost %q", user, vhost), Fix: "grant the user permissions on the vhost"}
 	default:
-		return &settle.ConfigError{MayPass: true, Reason: fmt.Sprintf("user %q cannot open vhost %q at the moment", user, vhost), Fix: "see the server's reason"}
+		return &settle.ConfigError{Transient: true, Reason: fmt.Sprintf("user %q cannot open vhost %q at the moment", user, vhost), Fix: "see the server's reason"}
 	}
 }
 

@@ -47,7 +47,7 @@ func TestDialError_ClassifiesLoginFailure(t *testing.T) {
 			}
 			require.ErrorAs(t, err, &config)
 			assert.Contains(t, config.Reason, c.reason)
-			assert.Equal(t, c.mayPass, config.MayPass)
+			assert.Equal(t, c.mayPass, config.Transient)
 			assert.NotEmpty(t, config.Fix)
 		})
 	}
@@ -70,7 +70,7 @@ func TestConnectionLimit_IsTemporary(t *testing.T) {
 				_, err := (&ClassicQueue{Broker: b, Queue: "q"}).Open(within(t), registration(0, ""))
 				var config *settle.ConfigError
 				require.ErrorAs(t, err, &config)
-				assert.True(t, config.MayPass)
+				assert.True(t, config.Transient)
 				assert.Contains(t, config.Error(), "connection limit (0) is reached")
 				published := make(chan error, 1)
 				go func() { published <- (&Publisher{Broker: b, RoutingKey: "q"}).Publish(within(t), settle.Message{}) }()
@@ -150,7 +150,7 @@ func TestChannelLimit_KeepsOpenSessions(t *testing.T) {
 	_, err = open("two")
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
-	assert.True(t, config.MayPass)
+	assert.True(t, config.Transient)
 	select { // exceeding the limit closed the connection
 	case <-c.(*consumer).life.lost:
 	case <-within(t).Done():

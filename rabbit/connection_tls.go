@@ -42,7 +42,7 @@ func (n *node) loadFiles(roots *x509.CertPool) (*tls.Config, error) {
 		return nil, &settle.ConfigError{
 			Source: "rabbit: " + n.addr, Setting: "URLs", Reason: "cannot load " + parameters,
 			Fix: "use the path of a readable, unencrypted PEM file", Err: err,
-			MayPass: errors.Is(err, os.ErrNotExist), // a sidecar may not have written it yet
+			Transient: errors.Is(err, os.ErrNotExist), // a sidecar may not have written it yet
 		}
 	}
 	config := new(tls.Config)

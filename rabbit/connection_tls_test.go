@@ -119,7 +119,7 @@ func TestTLS_RejectedClientCertificateNamesTheAlert(t *testing.T) {
 		err := startError(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{})
 		assert.Equal(t, "TLS", err.Setting)
 		assert.ErrorContains(t, err, alert)
-		assert.False(t, err.MayPass)
+		assert.False(t, err.Transient)
 	}
 }
 
@@ -139,11 +139,11 @@ func TestTLS_FilesAreReadAtEachDial(t *testing.T) {
 	}
 	var config *settle.ConfigError
 	require.ErrorAs(t, dial(), &config)
-	assert.True(t, config.MayPass, "the start waits for a missing file")
+	assert.True(t, config.Transient, "the start waits for a missing file")
 	require.NoError(t, os.WriteFile(ca, []byte("not PEM"), 0o600))
 	require.ErrorAs(t, dial(), &config)
 	require.ErrorContains(t, config, "cannot load cacertfile")
-	assert.False(t, config.MayPass)
+	assert.False(t, config.Transient)
 	writePEM(t, ca, server)
 	require.ErrorContains(t, dial(), "cannot load certfile and keyfile")
 	writePEM(t, client, expired)

@@ -175,7 +175,7 @@ func (o *opening) nameSetting(setting string, err error) error {
 	}
 	absent := isCode(err, amqp.NotFound)
 	named := *config
-	named.MayPass = named.MayPass || absent && o.state.everOpened.Load()
+	named.Transient = named.Transient || absent && o.state.everOpened.Load()
 	arg, how, differs := inequivalent(err)
 	if differs && arg == limitArgument && o.serverLimited() {
 		named.Setting = "MaxAttempts"

@@ -90,7 +90,7 @@ func (f *copyTargets) deadLetter(ctx context.Context) error {
 // this queue, whereas a ConfigError would end the session.
 func undeclared(name string, err error) error {
 	var config *settle.ConfigError
-	if !errors.As(err, &config) || config.MayPass && !isCode(err, amqp.PreconditionFailed) || errors.Is(err, errClosed) {
+	if !errors.As(err, &config) || config.Transient && !isCode(err, amqp.PreconditionFailed) || errors.Is(err, errClosed) {
 		return err
 	}
 	return &settle.RefusedError{Reason: fmt.Sprintf("queue %q, which is not declared (%s)", name, config.Reason), Err: err}

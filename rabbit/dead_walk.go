@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -65,8 +64,7 @@ type walk struct {
 	shown        int
 	skipped      int
 	occurrences  map[string]int
-	filterIDs    map[string]string // the IDs in the filter, by their part before moveMark
-	moreRequeued bool              // the latest message was requeued before, so the next may be too
+	moreRequeued bool // the latest message was requeued before, so the next may be too
 
 	moving      bool // every kept message is moved
 	mark        int  // identifies the copies that this walk is making
@@ -110,10 +108,7 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	w := &walk{
 		deadLetters: q, query: &query, visit: visit, link: own, ch: ch, ahead: limitReadAhead(ch.conn),
 		copies: newSender(q.broker, defaultWindow), mark: newMark(), visiting: true, found: query.After == "",
-		occurrences: make(map[string]int), filterIDs: make(map[string]string),
-	}
-	for _, id := range append([]string{query.ID}, query.IDs...) {
-		w.filterIDs[withoutMark(id)] = id
+		occurrences: make(map[string]int),
 	}
 	defer w.ahead.waiting()
 	defer w.closeSender()
@@ -130,12 +125,6 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		return fmt.Errorf("%s: dead letter %q was removed; start again from the first page: %w", q.Name(), query.After, deadletter.ErrNotFound)
 	}
 	return nil
-}
-
-// withoutMark removes the suffix that earlier releases added to the ID of a moved dead letter.
-func withoutMark(id string) string {
-	base, _, _ := strings.Cut(id, moveMark)
-	return base
 }
 
 // run examines the dead letters and applies each action. It requeues the held messages, however the
@@ -301,9 +290,9 @@ func (w *walk) choose(l *deadletter.Letter, id string) deadletter.Action {
 	if n := w.occurrences[id]; n > 1 {
 		id = fmt.Sprintf("%s-%d", id, n)
 	}
-	l.ID = cmp.Or(w.filterIDs[id], id)
+	l.ID = id
 	if !w.found || !w.query.Match(l) {
-		w.found = w.found || id == withoutMark(w.query.After)
+		w.found = w.found || id == w.query.After
 		w.skipped++
 		return deadletter.ActionKeep
 	}

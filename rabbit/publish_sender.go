@@ -147,7 +147,7 @@ func (s *sender) shouldWait(err error) bool {
 	case errors.Is(err, errClosed):
 		return false
 	case errors.As(err, &config):
-		return config.MayPass || s.link.everConnected.Load()
+		return config.Transient || s.link.everConnected.Load()
 	}
 	return true
 }

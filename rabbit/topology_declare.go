@@ -60,7 +60,7 @@ func isUnavailable(err error) bool {
 	var reply *amqp.Error
 	switch {
 	case errors.As(err, &config):
-		return config.MayPass
+		return config.Transient
 	case errors.As(err, &reply) && reply.Server:
 		// A cluster without a majority answers with a timeout.
 		return isTemporary(reply) || reply.Code == amqp.InternalError && strings.Contains(reply.Reason, "timed out")

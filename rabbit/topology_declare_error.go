@@ -63,7 +63,7 @@ func declareError(source, object string, err error) error {
 	case reply.Code == amqp.PreconditionFailed && reLimitReached.MatchString(reply.Reason):
 		kind := reLimitReached.FindStringSubmatch(reply.Reason)[1]
 		return &settle.ConfigError{
-			Source: source, MayPass: true, Reason: fmt.Sprintf("cannot declare %s: %s limit reached", object, kind),
+			Source: source, Transient: true, Reason: fmt.Sprintf("cannot declare %s: %s limit reached", object, kind),
 			Fix: fmt.Sprintf("raise the limit, or delete an unused %s", kind), Err: err,
 		}
 	case reply.Code == amqp.PreconditionFailed:

@@ -94,7 +94,7 @@ func TestFailOpen_AtStartAndAfterSessionLoss(t *testing.T) {
 		later settle.State
 	}{
 		"a right":    {noPermission, true, settle.StateRefused},
-		"a limit":    {&settle.ConfigError{Source: "broker", Reason: "no more connections", MayPass: true}, false, settle.StateRefused},
+		"a limit":    {&settle.ConfigError{Source: "broker", Reason: "no more connections", Transient: true}, false, settle.StateRefused},
 		"it is away": {errTest, false, settle.StateLost},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -77,7 +77,7 @@ func cases() map[Rule]func(*testCase) {
 		RuleOutOfOrder:        caseOutOfOrder,
 		RuleDeadList:          caseDeadList,
 		RuleDeadFilter:        caseDeadFilter,
-		RuleDeadSendBack:      caseDeadSendBack,
+		RuleDeadRedrive:       caseDeadRedrive,
 		RuleDeadAgain:         caseDeadAgain,
 		RuleDeadStopped:       caseDeadStopped,
 		RuleDeadRefused:       caseDeadRefused,

@@ -169,7 +169,7 @@ func caseDeadFilter(c *testCase) {
 	}
 }
 
-func caseDeadSendBack(c *testCase) {
+func caseDeadRedrive(c *testCase) {
 	q := c.openDeadLetters()
 	m := settle.Message{Body: body("m00")}
 	if !c.fixture.hasGap(RuleHeaders) {

@@ -47,7 +47,7 @@ func caseExpires(c *testCase) {
 		}
 	}
 	c.expectRemaining(0)
-	if _, ok := c.queue.Source.(deadletter.Source); ok && !c.fixture.hasGap(RuleDeadSendBack) {
+	if _, ok := c.queue.Source.(deadletter.Source); ok && !c.fixture.hasGap(RuleDeadRedrive) {
 		c.checkRedriveExpired()
 	}
 }

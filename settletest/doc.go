@@ -88,7 +88,7 @@
 // receipt in Delivery.Native. A redrive also keeps the key and the published headers, removes the
 // dead-letter headers such as [settle.HeaderDeadCause], and resets the attempt to 1.
 //
-// [RuleRetry] and [RuleDeadSendBack] test this. To support redrives, see package deadletter.
+// [RuleRetry] and [RuleDeadRedrive] test this. To support redrives, see package deadletter.
 //
 // # Lost sessions
 //
@@ -126,7 +126,7 @@
 //   - A job type's Enqueue needs [settle.Publisher].
 //   - Prepare also needs Prepare(context.Context, settle.Options) error, which creates whatever keeps a
 //     message before any consumer has run. The app calls it again after an error, unless that is a
-//     [*settle.ConfigError] without MayPass.
+//     [*settle.ConfigError] without Transient.
 //   - Schedule needs schedule.Target. A broker's PublishIn ignores the transaction and publishes
 //     directly, and its Wake does nothing. A run can then be published twice.
 package settletest

@@ -43,8 +43,6 @@ type Fixture struct {
 	// output. An unknown rule or an empty reason fails the suite.
 	//
 	// For a source that counts attempts, a gap at [RuleReleaseFree] implies one at [RuleRestarts].
-	// A gap at [RuleRelease] implies gaps at [RuleSnooze] and [RuleSnoozeRestart], and a gap at
-	// [RuleClose] implies one at [RuleOutOfOrder].
 	Gaps map[Rule]string
 
 	// Echoes declares that the broker occasionally delivers one retry to two consumers.
@@ -110,7 +108,7 @@ type Queue struct {
 	// first opened and after Sever.
 	//
 	// The suite identifies messages by Body, a short JSON string except in [RuleBodies].
-	// [RuleHeaders], [RuleDeadLetterHeaders] and [RuleDeadSendBack] also set text Headers,
+	// [RuleHeaders], [RuleDeadLetterHeaders] and [RuleDeadRedrive] also set text Headers,
 	// CorrelationID, Type and ContentType. [RuleExpires] sets Expires, and [RuleHandover] sets Key.
 	Publish func(ctx context.Context, msgs ...settle.Message) error
 

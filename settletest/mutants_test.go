@@ -348,7 +348,7 @@ var mutants = []struct {
 		query.Filter = deadletter.Filter{IDs: query.IDs}
 		return q.Walk(ctx, query, visit)
 	}}},
-	{RuleDeadSendBack, "the headers of its death stay", `still has the header "x-settle-cause"`, mutant{walk: changeAction(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
+	{RuleDeadRedrive, "the headers of its death stay", `still has the header "x-settle-cause"`, mutant{walk: changeAction(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
 		l.Message.Headers = l.Message.Headers.Clone()
 		l.Message.Headers[settle.HeaderDeadCause] = l.Cause
 		return a

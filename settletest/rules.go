@@ -80,7 +80,7 @@ const (
 	RuleOutOfOrder        Rule = "out-of-order"
 	RuleDeadList          Rule = "dead-list"
 	RuleDeadFilter        Rule = "dead-filter"
-	RuleDeadSendBack      Rule = "dead-send-back"
+	RuleDeadRedrive       Rule = "dead-send-back"
 	RuleDeadAgain         Rule = "dead-again"
 	RuleDeadStopped       Rule = "dead-stopped"
 	RuleDeadRefused       Rule = "dead-refused"
@@ -185,7 +185,7 @@ var rules = []struct {
 	{RuleOutOfOrder, "an unsettled message is redelivered after Close or a lost session, even if later messages were acknowledged"},
 	{RuleDeadList, "dead letters are listed in pages, each once, oldest or newest first, and listing changes nothing"},
 	{RuleDeadFilter, "dead letters are redriven or deleted by ID, cause, age and origin, and the others are unchanged"},
-	{RuleDeadSendBack, "a redriven message arrives once in its source queue as a first attempt, with its published fields and without dead-letter headers"},
+	{RuleDeadRedrive, "a redriven message arrives once in its source queue as a first attempt, with its published fields and without dead-letter headers"},
 	{RuleDeadAgain, "a message that is dead-lettered again during a redrive is not redriven twice"},
 	{RuleDeadStopped, "an interrupted redrive loses nothing and continues when it is called again"},
 	{RuleDeadRefused, "a dead letter whose redrive is rejected stays, with the reason, and the others are redriven"},

@@ -107,14 +107,6 @@ func (f *Fixture) validate(t testing.TB) bool {
 		f.Gaps = maps.Clone(f.Gaps)
 		f.Gaps[RuleRestarts] = f.Gaps[RuleReleaseFree]
 	}
-	// These rules build on older ones, so older fixtures need no new gap. A source without
-	// ActionSnooze gets a release instead.
-	for r, base := range map[Rule]Rule{RuleSnooze: RuleRelease, RuleSnoozeRestart: RuleRelease, RuleOutOfOrder: RuleClose} {
-		if f.hasGap(base) && !f.hasGap(r) {
-			f.Gaps = maps.Clone(f.Gaps)
-			f.Gaps[r] = f.Gaps[base]
-		}
-	}
 	return ok
 }
 

@@ -78,7 +78,7 @@ func TestAccess_DefaultRejectsOtherRequests(t *testing.T) {
 			}
 		}
 		assert.False(t, asked, "MaySee and MayChange may assume an allowed request")
-		assert.False(t, s.sub.Status().PauseAsked)
+		assert.False(t, s.sub.Status().PauseRequested)
 	})
 }
 
@@ -88,7 +88,7 @@ func TestAccess_AllowAloneDecides(t *testing.T) {
 		w := origin{"127.0.0.1:50000", "localhost", ""}.send(s.page, post(dead(), "pause"))
 		assert.Equal(t, http.StatusForbidden, w.Code)
 		assert.Contains(t, w.Body.String(), "Options.Allow")
-		assert.False(t, s.sub.Status().PauseAsked)
+		assert.False(t, s.sub.Status().PauseRequested)
 
 		r := post(dead(), "pause")
 		r.Header.Set("X-User", "ann")

@@ -57,7 +57,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 	view.describe(at, &j.Message, j.Cause)
 	view.time("Enqueued", j.Published)
 	view.time("Due", j.Due)
-	view.time("Lease ends", j.Held)
+	view.time("Lease ends", j.LeasedUntil)
 	view.time("Expires", j.Expires)
 	view.time("Finished", j.Processed)
 	h.render(w, http.StatusOK, "job", view)

@@ -238,7 +238,7 @@ func (h *handler) card(s summary, view *overview) card {
 	c := card{Status: h.sees.status(s.sub.Status()), Anchor: s.Anchor, Label: s.Label, Form: s.Form(), Traffic: newTraffic(h.recorder.last(s.Name, time.Now()))}
 	switch {
 	case !view.MayChange:
-	case c.PauseAsked:
+	case c.PauseRequested:
 		c.Button = "resume"
 	case !view.Shared: // otherwise the button is in the list of queues
 		c.Button = "pause"
@@ -277,7 +277,7 @@ func (c card) Says() string {
 
 // Doing returns the wait or transition that is under way, or "".
 func (c card) Doing() string {
-	switch asked := c.PauseAsked || c.SharedPause; {
+	switch asked := c.PauseRequested || c.SharedPause; {
 	case c.State == settle.StateOpen && asked:
 		return "pausing: " + many(c.InWork, "message") + " in flight"
 	case c.State == settle.StatePaused && c.Err == nil && !asked:

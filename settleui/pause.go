@@ -35,7 +35,7 @@ func (h *handler) pauseQueue(r *http.Request, q queue, do string) error {
 		defer cancel()
 		_ = q.sub.Pause(ctx) // an error means that handlers still run, which the page shows
 		h.logger().InfoContext(r.Context(), "subscription paused from web UI", "source", q.Name)
-	case do == "resume" && q.sub != nil && (!shared || !q.sub.Status().SharedPause || q.sub.Status().PauseAsked):
+	case do == "resume" && q.sub != nil && (!shared || !q.sub.Status().SharedPause || q.sub.Status().PauseRequested):
 		q.sub.Resume()
 		h.logger().InfoContext(r.Context(), "subscription resumed from web UI", "source", q.Name)
 	}

@@ -226,8 +226,7 @@ func (h *handler) findAt(ctx context.Context, at address) (queue, error) {
 	return q, q.checkScope(at)
 }
 
-// find returns the queue with the given key. It also accepts a key without the suffix, as in older
-// links, unless that could mean several queues.
+// find returns the queue with the given key.
 func (h *handler) find(ctx context.Context, key string) (queue, error) {
 	all := append(h.subscribed(), h.tableQueues(key)...)
 	for _, box := range h.options.Outboxes {
@@ -240,16 +239,10 @@ func (h *handler) find(ctx context.Context, key string) (queue, error) {
 		if i := slices.IndexFunc(sources, hasKey); i >= 0 {
 			return sources[i], nil
 		}
-		i = slices.IndexFunc(all, func(q queue) bool { return q.Name+strings.TrimPrefix(q.Key, q.Name+q.suffix) == key })
-		if i < 0 && err != nil {
+		if err != nil {
 			return queue{}, err
 		}
-		if i < 0 {
-			return queue{}, fmt.Errorf("%w: this process has no subscription to %s, and it is not in settleui.Options.Tables or Sources", errNoQueue, cut(key, 2*excerptSize))
-		}
-		if slices.ContainsFunc(all, func(q queue) bool { return q.Name == all[i].Name && q.suffix != all[i].suffix }) {
-			return queue{}, fmt.Errorf("%w: several queues are named %s; open one from the list of queues", errNoQueue, all[i].Name)
-		}
+		return queue{}, fmt.Errorf("%w: this process has no subscription to %s, and it is not in settleui.Options.Tables or Sources", errNoQueue, cut(key, 2*excerptSize))
 	}
 	jobs := all[i].jobs
 	if all[i].sub != nil || jobs == nil {

@@ -119,7 +119,7 @@ func (v visibility) jobRow(at address, j *sqlq.Job) row {
 	case sqlq.JobCompleted:
 		r.At = j.Processed
 	case sqlq.JobRunning:
-		r.At = j.Held
+		r.At = j.LeasedUntil
 		r.Running = runningText(j)
 	}
 	r.Final = cut(string(j.Final), excerptSize)

@@ -250,7 +250,7 @@ func TestCrossSiteRequests_ChangeNothing(t *testing.T) {
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			s.do(r)
 		}
-		assert.False(t, s.sub.Status().PauseAsked)
+		assert.False(t, s.sub.Status().PauseRequested)
 		assert.Equal(t, 1, s.Queue("orders.dead").Len())
 
 		r := post(dead(), "pause")

@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 const fallbackWarning = `level=WARN msg="group failed but its parts succeeded" operation=`
@@ -93,7 +94,7 @@ func TestFailOnFallback_FailsForABugButNotForALockWait(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				log.TB = t
 				sqltest.FailOnFallback(&log, db)
-				errs := db.Apart(2, func(from, to int) error {
+				errs := database.Operation{DB: db, Name: "test"}.Apart(2, func(from, to int) error {
 					if to-from > 1 {
 						return cause
 					}

@@ -201,7 +201,7 @@ func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 			require.Equal(t, state, info.State)
 			depth, err := q.Depth(ctx, "")
 			require.NoError(t, err)
-			require.Equal(t, map[sqlq.State][]int{sqlq.StateDelayed: {1, 0}, sqlq.StateInWork: {0, 1}}[state], []int{*depth.Delayed, *depth.InWork})
+			require.Equal(t, map[sqlq.State][]int{sqlq.StateDelayed: {1, 0}, sqlq.StateInFlight: {0, 1}}[state], []int{*depth.Delayed, *depth.InWork})
 			counts, err := q.CountJobs(ctx, "")
 			require.NoError(t, err)
 			for _, count := range counts {
@@ -221,7 +221,7 @@ func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 			require.Equal(t, 1, result.Done)
 			ds := sqltest.Receive(t, c, 2)
 			require.Equal(t, []string{"1"}, sqltest.Bodies(ds))
-			requireState(sqlq.StateInWork, sqlq.JobRunning)
+			requireState(sqlq.StateInFlight, sqlq.JobRunning)
 			require.ErrorIs(t, q.Reschedule(ctx, "1", 0), sqlq.ErrInFlight)
 			return ds[0]
 		}
@@ -234,7 +234,7 @@ func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 		info = requireState(sqlq.StateDelayed, sqlq.JobRetrying)
 		assert.Equal(t, []any{1, "declined"}, []any{info.Attempts, info.Cause})
 		assert.WithinDuration(t, time.Now().Add(time.Hour), info.Due, 10*time.Minute)
-		assert.Zero(t, info.Held)
+		assert.Zero(t, info.LeasedUntil)
 
 		settleAll(t, c, snooze(time.Hour), runNow())
 		assert.Equal(t, "declined", requireState(sqlq.StateDelayed, sqlq.JobRetrying).Cause, "a snooze keeps the last error")

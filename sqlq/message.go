@@ -26,14 +26,14 @@ type State uint8
 const (
 	StateReady     State = iota + 1 // due and waiting for a worker
 	StateDelayed                    // not yet due
-	StateInWork                     // in flight
-	StateProcessed                  // acked, dropped or cancelled, and retained
+	StateInFlight                   // claimed by a worker
+	StateCompleted                  // acked, dropped or cancelled, and retained
 	StateDead                       // dead-lettered
 	StateElsewhere                  // in another group, such as a dead-letter group
 )
 
 var stateWords = [...]string{
-	StateReady: "ready", StateDelayed: "delayed", StateInWork: "in work", StateProcessed: "processed", StateDead: "dead", StateElsewhere: "elsewhere",
+	StateReady: "ready", StateDelayed: "delayed", StateInFlight: "in work", StateCompleted: "processed", StateDead: "dead", StateElsewhere: "elsewhere",
 }
 
 func (s State) String() string {
@@ -58,8 +58,8 @@ type Info struct {
 	Snoozes int
 	// Due is when the message is or was due. For a dead letter it is the time of dead-lettering.
 	Due time.Time
-	// Held is when the lease of an in-flight message ends unless it is renewed.
-	Held time.Time
+	// LeasedUntil is when the lease of an in-flight message ends unless it is renewed.
+	LeasedUntil time.Time
 	// Published is when the row was inserted, and Processed when it finished.
 	Published, Processed time.Time
 	// Cause is the error of the last attempt, or the reason why the message finished.
@@ -85,10 +85,10 @@ type Info struct {
 	Steps json.RawMessage
 }
 
-// Selection selects and pages the messages that [Queue.List] returns.
-type Selection struct {
+// ListQuery selects and pages the messages that [Queue.List] returns.
+type ListQuery struct {
 	// State selects messages in one state. Zero selects all of the queue's rows, including
-	// processed ones. StateInWork requires a [Lease].
+	// processed ones. StateInFlight requires a [Lease].
 	State State
 	// DeadLetter is the [settle.Options].DeadLetter to list. Set it exactly when State is
 	// StateDead.

@@ -23,8 +23,8 @@ type Migration struct {
 	// interruption; see [Migration.Resumable]. They fail if a different table has the name, so stop
 	// at the first error.
 	Up, Down []string
-	// Alone reports that the single statement of Up cannot run in a transaction.
-	Alone bool
+	// NoTransaction reports that the single statement of Up cannot run in a transaction.
+	NoTransaction bool
 
 	addedAfter *int            // see [Migrations.AddedAfter]
 	step       *migration.Step // what Up and Down were made from; nil if unknown
@@ -39,7 +39,7 @@ func init() {
 
 func newMigration(s migration.Step) Migration {
 	plain := s.Plain()
-	return Migration{Version: s.Version, Name: s.Name, Up: plain.Up, Down: plain.Down, Alone: s.Alone, step: &s}
+	return Migration{Version: s.Version, Name: s.Name, Up: plain.Up, Down: plain.Down, NoTransaction: s.NoTransaction, step: &s}
 }
 
 // hasOriginalUp reports whether Up is still that of m.step. Callers may edit Up and Down.
@@ -56,7 +56,7 @@ func (m *Migration) hasOriginalDown() bool {
 // was interrupted. It is for a custom migration runner; [Migration.Files] already uses them.
 //
 // Send the statements one at a time on one connection. Run them in a transaction unless the step is
-// Alone. On SQLite, a step that adds or drops a column relies on that transaction, so record the
+// NoTransaction. On SQLite, a step that adds or drops a column relies on that transaction, so record the
 // step in it. On the other databases, the step marks its columns with a comment, and fails if one of
 // them exists without that comment.
 func (m *Migration) Resumable() (up, down []string) {
@@ -96,20 +96,20 @@ type File struct{ Name, Text string }
 // Files returns the migration's files in the tool's format, with the statements of
 // [Migration.Resumable].
 //
-// golang-migrate sends a file as one query, so the file of an Alone step cannot first drop the invalid
+// golang-migrate sends a file as one query, so the file of a NoTransaction step cannot first drop the invalid
 // index that a failed run has left. Revert such a step before you repeat it.
 func (m *Migration) Files(t Tool) []File {
 	name := plainName(m.Name)
 	up, down := m.Resumable()
 	if t == Goose {
 		text := "-- +goose Up\n" + SQL(up) + "\n-- +goose Down\n" + SQL(down)
-		if m.Alone {
+		if m.NoTransaction {
 			text = "-- +goose NO TRANSACTION\n" + text
 		}
 		return []File{{fmt.Sprintf("%05d_%s.sql", m.Version, name), text}}
 	}
 	head := ""
-	if m.Alone {
+	if m.NoTransaction {
 		head = "-- atlas:txmode none\n\n"
 		up = m.singleUp()
 	}
@@ -119,7 +119,7 @@ func (m *Migration) Files(t Tool) []File {
 	}
 }
 
-// singleUp returns the Up of an Alone step as one statement. The resumable build accepts an existing
+// singleUp returns the Up of a NoTransaction step as one statement. The resumable build accepts an existing
 // index even if it is invalid, so it is used only if a later step checks the index. The Up of a
 // conditional step accepts one too, because a valid index may precede that step.
 func (m *Migration) singleUp() []string {

@@ -50,13 +50,13 @@ type Queue interface {
 	// GetUnique returns the message that currently holds the unique key ([settle.Unique]), or
 	// [ErrNotFound]. It does not find keys published with Unique.For.
 	GetUnique(ctx context.Context, key string) (Info, error)
-	// List returns a page of messages in row id order, and the value of Selection.After for the
+	// List returns a page of messages in row id order, and the value of ListQuery.After for the
 	// next page. next is empty after the last page. One call scans at most 10,000 rows of the
 	// table, so a page can be short or empty and still have a next.
 	//
 	// Use List to visit every message, [Browser].Jobs to browse or search one state, and
 	// [Browser].SelectJobs for the ids of a bulk change.
-	List(ctx context.Context, s Selection) (page []Info, next string, err error)
+	List(ctx context.Context, s ListQuery) (page []Info, next string, err error)
 	// Cancel removes the message with the given row id from the queue and frees its unique key. The
 	// row is deleted, or marked processed if the table keeps such rows. After a nil result the
 	// message is not delivered again, and a running handler's outcome is replaced by a drop with

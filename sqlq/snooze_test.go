@@ -85,7 +85,7 @@ func TestSnooze_KeepsAttemptAndCauseOnEveryForm(t *testing.T) {
 					left -= len(ds)
 				}
 			}
-			page, _, err := q.List(t.Context(), sqlq.Selection{})
+			page, _, err := q.List(t.Context(), sqlq.ListQuery{})
 			require.NoError(t, err)
 			require.Len(t, page, 2, name)
 			for _, info := range page {
@@ -150,7 +150,7 @@ func TestSnooze_DeadLetterTablesAndRedrive(t *testing.T) {
 			c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: dead})
 			settleAll(t, c, snooze(0), sqltest.Receive(t, c, 1)...)
 			settleAll(t, c, sqltest.DeadLetter, sqltest.Receive(t, c, 1)...)
-			page, _, err := q.List(t.Context(), sqlq.Selection{State: sqlq.StateDead, DeadLetter: dead})
+			page, _, err := q.List(t.Context(), sqlq.ListQuery{State: sqlq.StateDead, DeadLetter: dead})
 			require.NoError(t, err)
 			require.Len(t, page, 1, dead)
 			assert.Equal(t, kept, page[0].Snoozes, dead)
@@ -173,7 +173,7 @@ func TestSnooze_CustomStatements(t *testing.T) {
 		sqltest.Publish(t, q, "a")
 		c := sqltest.Open(t, q, settle.Registration{})
 		settleAll(t, c, snooze(time.Hour), sqltest.Receive(t, c, 1)...)
-		page, _, err := q.List(t.Context(), sqlq.Selection{})
+		page, _, err := q.List(t.Context(), sqlq.ListQuery{})
 		require.NoError(t, err)
 		assert.Equal(t, []any{sqlq.StateDelayed, 0, 1, "released"}, []any{page[0].State, page[0].Attempts, page[0].Snoozes, page[0].Message.Key})
 

@@ -1,7 +1,6 @@
 package sqlq_test
 
 import (
-	"database/sql"
 	"fmt"
 	"strings"
 	"testing"
@@ -15,9 +14,6 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
-
-// The names of the first release are the engine's.
-var _ func(*sql.Tx) engine.Execer = sqlq.SQLTx
 
 // customClaim returns a standard table whose Statements.Claim returns n columns, the way a user
 // writes it: a NULL time stays NULL.

@@ -167,7 +167,7 @@ func (q *brokerQueue) read(ctx context.Context) {
 // isRejection reports whether err is about a name, a setting or a permission, and not an outage.
 func isRejection(err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return ok && !config.MayPass
+	return ok && !config.Transient
 }
 
 // topicsOf returns the topics of a subscription, or the name of any other queue.

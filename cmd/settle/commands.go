@@ -30,14 +30,12 @@ With -messages, a record may also have "delay": "5m" and "unique". Unknown field
 func (s *shell) commands() *cli.Command {
 	redrive := s.command("redrive", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changeFlags(),
 		&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead"}))
-	redrive.Aliases = []string{"send-back"}
 	schema := s.command("init", "print the SQL that creates the tables, or write it as migration files", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
 		&cli.StringFlag{Name: "dir", Usage: "write numbered up and down migrations to `DIR`, such as 000007_jobs_v1.up.sql"},
 		&cli.StringFlag{Name: "tables", Value: appTableKinds, Usage: "one set of migrations for `LIST`: " + tableChoices + ", each with an optional =NAME and the @VERSION of an existing table"},
 		&cli.StringFlag{Name: "tool", Usage: "with -dir: the file format of `TOOL`, golang-migrate (default) or goose"},
 		&cli.BoolFlag{Name: "baseline", Usage: "for a new database: create each table in one step"},
 	})
-	schema.Aliases = []string{"schema"}
 	publish := s.command("publish", "publish (enqueue) messages from a file or standard input", "QUEUE [FILE]", s.publish, []cli.Flag{
 		&cli.StringFlag{Name: "format", Value: string(records.Auto), Usage: records.Usage},
 		&cli.BoolFlag{Name: "messages", Usage: "read whole messages in JSON, as -json prints them, instead of bodies"},

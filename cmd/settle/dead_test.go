@@ -72,7 +72,7 @@ func TestDeadDelete_AsksFirstAndDeletesOnlyWhatWasConfirmed(t *testing.T) {
 // is a usage error, and a selection that matches nothing changes nothing.
 func TestDeadChange_RequiresExplicitSelection(t *testing.T) {
 	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout")
-	for _, change := range [][]string{{"send-back"}, {"delete", "-yes"}} {
+	for _, change := range [][]string{{"redrive"}, {"delete", "-yes"}} {
 		args := append([]string{"dead"}, change...)
 		assert.Equal(t, exitUsage, call(t, "", append(args, "orders.dead")...).code)
 		assert.Equal(t, exitUsage, call(t, "", append(args, "-all", "-cause", "other", "orders.dead")...).code)
@@ -87,11 +87,11 @@ func TestDeadChange_RequiresExplicitSelection(t *testing.T) {
 func TestRedrive_UnknownOriginNeedsFromOrTo(t *testing.T) {
 	forgetOrigins(t, newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout", "timeout"))
 	assert.Empty(t, decodeAll[causeGroup](t, mustCall(t, "dead", "list", "-json", "failed"))[0].From)
-	a := call(t, "", "dead", "send-back", "-all", "failed")
+	a := call(t, "", "dead", "redrive", "-all", "failed")
 	assert.Equal(t, exitPartial, a.code)
 	assert.Contains(t, a.errs, "add -from QUEUE")
-	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-to", "elsewhere", "-allow-unknown", "failed", "1"))
-	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-all", "-from", "orders", "failed"))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "redrive", "-to", "elsewhere", "-allow-unknown", "failed", "1"))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "redrive", "-all", "-from", "orders", "failed"))
 	for _, queue := range []string{"elsewhere", "orders"} {
 		assert.Len(t, decodeAll[letter](t, mustCall(t, "tail", "-json", queue)), 1, queue)
 	}
@@ -139,7 +139,7 @@ func TestColumnFlag_MapsCustomColumnNames(t *testing.T) {
 	assert.Contains(t, a.errs, "-column ID=")
 	named := []string{"-column", "ID=nr", "-column", "Payload=body", "-column", "Cause=why"}
 	assert.Equal(t, "timeout", decodeAll[causeGroup](t, mustCall(t, append(named, "dead", "list", "-json", "mail_dead")...))[0].Cause)
-	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, append(named, "dead", "send-back", "-all", "mail_dead")...))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, append(named, "dead", "redrive", "-all", "mail_dead")...))
 	assert.Len(t, decodeAll[letter](t, mustCall(t, append(named, "tail", "-json", "mail")...)), 1)
 }
 
@@ -175,7 +175,7 @@ func TestCausePattern_SelectsOnlyFullMatches(t *testing.T) {
 		return deadletter.ActionKeep
 	}))
 	assert.Equal(t, 2, shown)
-	assert.Equal(t, "3 dead letters redriven\n", mustCall(t, "dead", "send-back", "-cause", pattern, "orders.dead"))
+	assert.Equal(t, "3 dead letters redriven\n", mustCall(t, "dead", "redrive", "-cause", pattern, "orders.dead"))
 }
 
 // The suggested redrive command must address the same queue, so it repeats the flags that differ from
@@ -203,6 +203,6 @@ func TestCausePattern_MatchesDisplayedMultilineCause(t *testing.T) {
 	a := call(t, "", "dead", "list", "orders.dead")
 	shown := "query failed:…no…such table…x"
 	assert.Contains(t, a.out, shown)
-	assert.Equal(t, "2 dead letters redriven\n", mustCall(t, "dead", "send-back", "-cause", shown, "orders.dead"))
-	assert.Equal(t, exitUsage, call(t, "", "dead", "send-back", "-cause", "…", "orders.dead").code, "a pattern that matches every cause must be rejected")
+	assert.Equal(t, "2 dead letters redriven\n", mustCall(t, "dead", "redrive", "-cause", shown, "orders.dead"))
+	assert.Equal(t, exitUsage, call(t, "", "dead", "redrive", "-cause", "…", "orders.dead").code, "a pattern that matches every cause must be rejected")
 }

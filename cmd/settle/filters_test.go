@@ -21,7 +21,7 @@ func TestRepeatedFlag_IsRejected(t *testing.T) {
 		s.addFailed(settle.Message{To: "orders.dead", Body: []byte(body)}, "rejected")
 	}
 	before := s.snapshot()
-	for _, command := range []string{"jobs cancel -yes ? orders", "jobs run -yes ? orders", "jobs priority -yes -to 1 ? orders", "dead delete -yes ? orders.dead", "dead send-back ? orders.dead"} {
+	for _, command := range []string{"jobs cancel -yes ? orders", "jobs run -yes ? orders", "jobs priority -yes -to 1 ? orders", "dead delete -yes ? orders.dead", "dead redrive ? orders.dead"} {
 		for _, flags := range []string{"-argument tenant=t1 -argument template=promo", "--text=t1 -text promo", "-key a -key b", "-type sms -type mail"} {
 			rejected := s.run(strings.Replace(command, "?", flags, 1))
 			assert.Equal(t, exitUsage, rejected.code, command)

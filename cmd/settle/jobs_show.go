@@ -37,7 +37,7 @@ func (s *shell) printJob(q *jobQueue, job *sqlq.Job, queue string) error {
 	out.UniqueKey = job.UniqueKey
 	out.jobRecord = recordOf(job)
 	out.Enqueued = utc(job.Published)
-	out.LeasedUntil = utc(job.Held)
+	out.LeasedUntil = utc(job.LeasedUntil)
 	out.Completed = utc(job.Processed)
 	out.Expires = utc(job.Expires)
 	out.Due = utc(job.Due)
@@ -95,7 +95,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		{"cause id", cause},
 		{"enqueued", formatTime(job.Published)},
 		{due, formatTime(job.Due)},
-		{"leased until", formatTime(job.Held)},
+		{"leased until", formatTime(job.LeasedUntil)},
 		{"completed", formatTime(job.Processed)},
 		{"expires", formatTime(job.Expires)},
 		{"unique key", job.UniqueKey},

@@ -56,7 +56,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 			assert.NoError(t, err)
 			return d
 		}
-		redrive := append(flags[:len(flags):len(flags)], "dead", "send-back", "-all", dead)
+		redrive := append(flags[:len(flags):len(flags)], "dead", "redrive", "-all", dead)
 		for killed := 0; killed < kills; {
 			before := *depth().Ready
 			child := exec.Command(os.Args[0], redrive...)

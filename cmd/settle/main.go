@@ -108,7 +108,7 @@ func exitCode(ctx context.Context, err error) int {
 		return exitOK
 	case ctx.Err() != nil:
 		return exitInterrupted
-	case errors.As(err, &usage), errors.Is(err, errors.ErrUnsupported), errors.As(err, &config) && !config.MayPass:
+	case errors.As(err, &usage), errors.Is(err, errors.ErrUnsupported), errors.As(err, &config) && !config.Transient:
 		return exitUsage
 	case errors.Is(err, deadletter.ErrNotFound), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, control.ErrNoLimit), errors.Is(err, batch.ErrNotFound),
 		errors.Is(err, kafka.ErrRecordNotFound):

@@ -110,7 +110,7 @@ func TestDeadList_HintKeepsTheFilters(t *testing.T) {
 func TestDead_DryRunChangesNothing(t *testing.T) {
 	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout", "declined", "timeout")
 	assert.Equal(t, "dry run: 2 dead letters would be deleted\n", mustCall(t, "dead", "delete", "-dry-run", "-cause", "timeout", "orders.dead"))
-	assert.JSONEq(t, `{"done":0,"dry_run":true,"matched":3,"refused":0,"refusals":[]}`, mustCall(t, "dead", "send-back", "-dry-run", "-json", "-all", "orders.dead"))
+	assert.JSONEq(t, `{"done":0,"dry_run":true,"matched":3,"refused":0,"refusals":[]}`, mustCall(t, "dead", "redrive", "-dry-run", "-json", "-all", "orders.dead"))
 	assert.Equal(t, exitNotFound, call(t, "", "dead", "delete", "-dry-run", "orders.dead", "1", "99").code)
 	assert.Len(t, bodies(t, "dead", "list", "-each", "-json", "orders.dead"), 3)
 }
@@ -126,9 +126,9 @@ func TestDead_RejectsSelectionsThatMeanMoreThanTheySay(t *testing.T) {
 func TestUnknownQueue_IsReportedWithClosestNames(t *testing.T) {
 	newQueueFile(t, sqlq.Standard("jobs", "default"), "default.dead", "timeout")
 	for _, args := range [][]string{
-		{"dead", "send-back", "-all", "-to", "defualt", "default.dead"},
-		{"dead", "send-back", "-all", "-to", "nothing-like-it", "default.dead"},
-		{"dead", "send-back", "-all", "-from", "defualt", "default.dead"},
+		{"dead", "redrive", "-all", "-to", "defualt", "default.dead"},
+		{"dead", "redrive", "-all", "-to", "nothing-like-it", "default.dead"},
+		{"dead", "redrive", "-all", "-from", "defualt", "default.dead"},
 		{"dead", "delete", "-all", "-yes", "defualt.dead"},
 		{"dead", "list", "defualt.dead"},
 		{"depth", "defualt"},
@@ -145,7 +145,7 @@ func TestUnknownQueue_IsReportedWithClosestNames(t *testing.T) {
 	assert.Zero(t, idle.code, "an empty queue has no rows, and monitoring must keep working")
 	assert.Contains(t, idle.errs, `"emails" is empty or unknown`)
 	assert.Empty(t, call(t, "", "depth", "default").errs)
-	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-all", "-to", "defualt", "-allow-unknown", "default.dead"))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "redrive", "-all", "-to", "defualt", "-allow-unknown", "default.dead"))
 }
 
 func TestRedrive_ToUnknownQueueKeepsTheDeadLetter(t *testing.T) {

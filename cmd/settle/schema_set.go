@@ -156,7 +156,7 @@ func (t *tableItem) stepsFor(dir string, baseline bool) sqlq.Migrations {
 		}
 		if m.Version <= t.version {
 			m.Up = nothing
-			m.Alone = false
+			m.NoTransaction = false
 		}
 	}
 	return steps

@@ -62,7 +62,7 @@ func TestInitOutbox_CreatesUsableTables(t *testing.T) {
 	_, err = db.SQL().Exec("UPDATE events_relay SET state = 'set aside', reason = 'no such exchange'")
 	require.NoError(t, err)
 	assert.Equal(t, "no such exchange", decodeAll[causeGroup](t, mustCall(t, "dead", "list", "-json", "outbox:events"))[0].Cause)
-	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-all", "outbox:events"))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "redrive", "-all", "outbox:events"))
 	assert.Empty(t, mustCall(t, "dead", "list", "-json", "outbox:events"))
 }
 

@@ -187,7 +187,7 @@ func TestDead_ListsRedrivesAndDeletesOnEveryServer(t *testing.T) {
 		require.Len(t, rest, 1)
 		assert.NotContains(t, first.out, rest[0].Cause)
 
-		assert.Equal(t, "2 dead letters redriven\n", settle("dead", "send-back", "-cause", "order …: timeout", dead))
+		assert.Equal(t, "2 dead letters redriven\n", settle("dead", "redrive", "-cause", "order …: timeout", dead))
 		depth := decodeAll[map[string]any](t, settle("depth", "-json", queue))[0]
 		ready := depth["ready"]
 		if ready == nil { // this server reports only the total of unsettled messages

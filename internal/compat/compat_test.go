@@ -223,13 +223,13 @@ func (f fixture) testQueue(t *testing.T) {
 
 	left := map[string]sqlq.State{}
 	for _, group := range []string{"main", "crashed", "leased"} {
-		page, _, err := f.queue(group).List(ctx, sqlq.Selection{})
+		page, _, err := f.queue(group).List(ctx, sqlq.ListQuery{})
 		require.NoError(t, err)
 		for _, info := range page {
 			left[string(info.Message.Body)] = info.State
 		}
 	}
-	assert.Equal(t, map[string]sqlq.State{"delayed": sqlq.StateDelayed, "backing-off": sqlq.StateDelayed, "leased": sqlq.StateInWork}, left)
+	assert.Equal(t, map[string]sqlq.State{"delayed": sqlq.StateDelayed, "backing-off": sqlq.StateDelayed, "leased": sqlq.StateInFlight}, left)
 }
 
 type publisher func(settle.Message)
@@ -290,7 +290,7 @@ func (f fixture) testInbox(t *testing.T) {
 // Each schedule resumes at the first time that the release did not publish.
 func (f fixture) testSchedules(t *testing.T) {
 	times := func(group string) (unix []int64) {
-		page, _, err := f.queue(group).List(t.Context(), sqlq.Selection{Limit: 20})
+		page, _, err := f.queue(group).List(t.Context(), sqlq.ListQuery{Limit: 20})
 		assert.NoError(t, err)
 		for _, info := range page {
 			n, err := strconv.ParseInt(string(info.Message.Body), 10, 64)

@@ -59,7 +59,7 @@ func (f fixture) testRecords(t *testing.T) {
 
 // The release left a job in the second iteration of a loop. It resumes there, with the same keys.
 func (f fixture) testSteps(t *testing.T) {
-	stored, _, err := f.tasks("keys").List(t.Context(), sqlq.Selection{})
+	stored, _, err := f.tasks("keys").List(t.Context(), sqlq.ListQuery{})
 	require.NoError(t, err)
 	releasedKeys := map[string]string{}
 	for _, info := range stored {

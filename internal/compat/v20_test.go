@@ -47,7 +47,7 @@ func (f fixture) testCrashLimit(t *testing.T) {
 // The release left three jobs in nested loops that repeat their step names. Each resumes with the step
 // "send" at the position in its argument, and with the same keys.
 func (f fixture) testRepeatedSteps(t *testing.T) {
-	stored, _, err := f.tasks("repeated-keys").List(t.Context(), sqlq.Selection{})
+	stored, _, err := f.tasks("repeated-keys").List(t.Context(), sqlq.ListQuery{})
 	require.NoError(t, err)
 	releasedKeys := map[string]string{}
 	for _, info := range stored {

@@ -142,7 +142,7 @@ func testTokenBucket(t *testing.T, ctl *control.Control) {
 
 // remaining returns the bodies of the messages in a queue.
 func (f fixture) remaining(t *testing.T, group string) (bodies []string) {
-	page, _, err := f.queue(group).List(t.Context(), sqlq.Selection{})
+	page, _, err := f.queue(group).List(t.Context(), sqlq.ListQuery{})
 	assert.NoError(t, err)
 	for _, info := range page {
 		bodies = append(bodies, string(info.Message.Body))

@@ -11,8 +11,8 @@ func (Mark[T]) marks(v any) bool {
 	return ok
 }
 
-// Check reports whether v has a Mark, and whether v points to the marked struct itself.
-func Check(v any) (marked, itself bool) {
+// Is reports whether v points to a marked struct itself, and not to a type that embeds one.
+func Is(v any) bool {
 	m, marked := v.(interface{ marks(any) bool })
-	return marked, marked && m.marks(v)
+	return marked && m.marks(v)
 }

@@ -137,16 +137,16 @@ func pending(ctx context.Context, queue any) (all []settle.Message, err error) {
 	}:
 		return q.Pending(ctx)
 	case interface {
-		List(context.Context, sqlq.Selection) ([]sqlq.Info, string, error)
+		List(context.Context, sqlq.ListQuery) ([]sqlq.Info, string, error)
 	}:
 		for after := ""; ; {
 			var page []sqlq.Info
-			page, after, err = q.List(ctx, sqlq.Selection{After: after})
+			page, after, err = q.List(ctx, sqlq.ListQuery{After: after})
 			for _, info := range page {
 				if info.State == sqlq.StateDelayed {
 					info.Message.Delay = max(time.Until(info.Due), 0)
 				}
-				if info.State != sqlq.StateProcessed {
+				if info.State != sqlq.StateCompleted {
 					all = append(all, info.Message)
 				}
 			}

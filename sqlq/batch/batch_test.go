@@ -48,7 +48,7 @@ func TestBatch_CountsEveryEnding(t *testing.T) {
 		f.consume(f.jobs, handle)
 		f.consume(f.queue("other"), handle)
 		f.await("the retry and the snooze", func() bool {
-			page, _, err := f.queue("other").List(ctx, sqlq.Selection{State: sqlq.StateDelayed})
+			page, _, err := f.queue("other").List(ctx, sqlq.ListQuery{State: sqlq.StateDelayed})
 			return err == nil && len(page) == 2
 		})
 		f.awaitCounts(b, Counts{Total: 7, Pending: 2, Succeeded: 2, Dropped: 1, Dead: 1, Expired: 1})

@@ -62,7 +62,7 @@ func TestCancel_PostponesTheWaitingMembers(t *testing.T) {
 			f.open("other")
 
 			require.True(t, f.store().postpone(ctx, []string{b.id}))
-			ready, _, err := q.List(ctx, sqlq.Selection{State: sqlq.StateReady})
+			ready, _, err := q.List(ctx, sqlq.ListQuery{State: sqlq.StateReady})
 			require.NoError(t, err)
 			require.Len(t, ready, 1)
 			assert.Equal(t, `"other"`, string(ready[0].Message.Body))

@@ -249,7 +249,7 @@ func (f *fixture) finishes(b *Batch, state State, counts Counts, jobs ...string)
 
 func (f *fixture) completions() (all []*settle.Delivery) {
 	f.t.Helper()
-	page, _, err := f.queue("done").List(f.t.Context(), sqlq.Selection{Limit: 1000})
+	page, _, err := f.queue("done").List(f.t.Context(), sqlq.ListQuery{Limit: 1000})
 	require.NoError(f.t, err)
 	for _, info := range page {
 		d := new(settle.Delivery)

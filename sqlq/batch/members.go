@@ -213,7 +213,7 @@ func (r *memberReader) read(ctx context.Context, refs []memberRef) (all []Member
 		}
 		if ref.category != isPending {
 			info.Final = finalStates[ref.category]
-			info.State = sqlq.StateProcessed
+			info.State = sqlq.StateCompleted
 		}
 		if ref.category == isDead {
 			info.State = sqlq.StateDead
@@ -227,9 +227,9 @@ func jobState(info *sqlq.Info) sqlq.JobState {
 	switch info.State {
 	case sqlq.StateReady:
 		return sqlq.JobReady
-	case sqlq.StateInWork:
+	case sqlq.StateInFlight:
 		return sqlq.JobRunning
-	case sqlq.StateProcessed:
+	case sqlq.StateCompleted:
 		return sqlq.JobCompleted
 	case sqlq.StateDead, sqlq.StateElsewhere:
 		return sqlq.JobDead

@@ -38,7 +38,7 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	start, end := database.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
 	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
 	end()
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass && ctx.Err() == nil {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient && ctx.Err() == nil {
 		return err
 	}
 	logger := bs.logger(ctx)

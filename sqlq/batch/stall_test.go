@@ -23,8 +23,8 @@ import (
 func (f *fixture) runDue() {
 	defer f.consume(f.jobs, handle)()
 	f.await("the due jobs", func() bool {
-		page, _, err := f.jobs.List(f.t.Context(), sqlq.Selection{})
-		return err == nil && !slices.ContainsFunc(page, func(m sqlq.Info) bool { return m.State == sqlq.StateReady || m.State == sqlq.StateInWork })
+		page, _, err := f.jobs.List(f.t.Context(), sqlq.ListQuery{})
+		return err == nil && !slices.ContainsFunc(page, func(m sqlq.Info) bool { return m.State == sqlq.StateReady || m.State == sqlq.StateInFlight })
 	})
 }
 

@@ -74,7 +74,7 @@ func (g *queueGate) subscription() *settle.Subscription {
 // describe returns the subscription's part of a report.
 func (g *queueGate) describe() WorkerQueue {
 	status := g.subscription().Status()
-	q := WorkerQueue{Name: g.member.Queue, Workers: g.member.Workers, State: status.State.String(), Paused: status.PauseAsked}
+	q := WorkerQueue{Name: g.member.Queue, Workers: g.member.Workers, State: status.State.String(), Paused: status.PauseRequested}
 	q.Limited = status.Limited
 	if after := g.subscription().Attention().After; after != symptom.DefaultAfter {
 		q.GrowthWindow = after

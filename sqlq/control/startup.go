@@ -35,7 +35,7 @@ func (c *Control) awaitDatabase(ctx context.Context, call func(context.Context) 
 }
 
 func (c *Control) retryableAtStart(err error) bool {
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient {
 		return false
 	}
 	return errors.Is(err, outage.ErrTryTimeout) || dberr.Classify(c.store.DB.Dialect, err).Retryable()

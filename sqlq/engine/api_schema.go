@@ -62,13 +62,6 @@ const (
 // classifies as [Refused] makes a publish fail permanently.
 type RowErrors = schema.RowErrors
 
-// KeptOut returns the error for a message whose INSERT succeeded but stored no row.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-func KeptOut(table string) error {
-	return schema.KeptOut(table)
-}
-
 // Fragility describes what a failed INSERT does to its transaction.
 type Fragility = schema.Fragility
 
@@ -194,34 +187,6 @@ const (
 	OnceExpired = schema.OnceExpired // an expired row had the key; the same as no row
 )
 
-// MaxOnce is how often the statements of [Dialect.Once] run without a result before the row counts
-// as discarded.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-const MaxOnce = schema.MaxOnce
-
-// HoldGroup returns the group whose rows hold the timed keys (Unique.For) of a group's messages.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-func HoldGroup(group string) string {
-	return schema.HoldGroup(group)
-}
-
-// CheckUnique validates the Unique field of a message, independently of any table.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-func CheckUnique(m *settle.Message) error {
-	return schema.CheckUnique(m)
-}
-
-// ReadOnce reads the result of the last statement of [Dialect.Once]. A negative result means that
-// the statements must run again.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-func ReadOnce(rows Rows) (found int, err error) {
-	return schema.ReadOnce(rows)
-}
-
 // KeyGuards are the statements that run around those of [Dialect.Once]. They name the same
 // parameters. All are empty for a database with one writer.
 type KeyGuards = schema.KeyGuards
@@ -247,24 +212,10 @@ func MisfitJSON(text string, digits int) string {
 	return schema.MisfitJSON(text, digits)
 }
 
-// IDText formats a row id that the driver returned. Bytes become hexadecimal.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-func IDText(id any) string {
-	return schema.IDText(id)
-}
-
 // NewID returns a new text id of 32 hexadecimal digits. Ids from one process sort in creation
 // order; ids from several processes sort by their clocks.
 func NewID() string {
 	return schema.NewID()
-}
-
-// CauseText returns the text of err for a Cause column, or nil if err is nil.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-func CauseText(err error) any {
-	return schema.CauseText(err)
 }
 
 // EncodeHeaders returns the JSON object for a Headers column, or nil if there is nothing to store.
@@ -273,14 +224,6 @@ func CauseText(err error) any {
 // limits of [settle.Message].
 func EncodeHeaders(m *settle.Message) (any, error) {
 	return schema.EncodeHeaders(m)
-}
-
-// Unpack moves the fields that [EncodeHeaders] stored as headers back into m. It modifies
-// m.Headers.
-//
-// Deprecated: A database package does not need it, and settle no longer uses it.
-func Unpack(m *settle.Message) {
-	schema.Unpack(m)
 }
 
 // DecodeHeaders parses a Headers column. Integers become int64, and other numbers float64.

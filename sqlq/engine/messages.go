@@ -43,12 +43,12 @@ func (q *Queue) GetUniqueIn(ctx context.Context, tx Execer, key string) (sqlq.In
 //
 // Use List to visit every message, [Queue.Jobs] to browse or search one state, and
 // [Queue.SelectJobs] for the ids of a bulk change.
-func (q *Queue) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+func (q *Queue) List(ctx context.Context, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	return q.ListIn(ctx, q.db.DB, s)
 }
 
 // ListIn is like [Queue.List], but reads in the caller's transaction.
-func (q *Queue) ListIn(ctx context.Context, tx Execer, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+func (q *Queue) ListIn(ctx context.Context, tx Execer, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	return q.admin.ListIn(ctx, tx, s)
 }
 

@@ -303,7 +303,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		case o.found == schema.SetPartial:
 			q.forget()
 			o.fail(fmt.Errorf("%s: publishing: %w", q.name, schema.ErrSetPartial))
-		case o.found == OnceExpired && o.runs < MaxOnce:
+		case o.found == OnceExpired && o.runs < schema.MaxOnce:
 			again = append(again, *o)
 		case o.found == OnceExpired: // a trigger or a policy may have discarded the update
 			o.fail(fmt.Errorf("%s: key %q cannot be taken from its expired message; allow updates of the Unique column", q.name, o.Unique.Key))
@@ -327,7 +327,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		case hasNewTrigger():
 			q.forget()
 			o.fail(fmt.Errorf("%s: publishing: %w", q.name, errNewTrigger))
-		case o.found == schema.OnceUnseen && o.runs < MaxOnce:
+		case o.found == schema.OnceUnseen && o.runs < schema.MaxOnce:
 			again = append(again, *o)
 		default:
 			discarded = true

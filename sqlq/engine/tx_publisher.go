@@ -31,7 +31,7 @@ func (p TxPublisher) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sql
 }
 
 // List is [Queue.ListIn]. It includes the messages that the transaction has enqueued.
-func (p TxPublisher) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+func (p TxPublisher) List(ctx context.Context, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	return p.q.ListIn(ctx, p.tx, s)
 }
 

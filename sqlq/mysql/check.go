@@ -79,13 +79,13 @@ func (d dialect) Explain(source string, err error) error {
 		return fmt.Errorf("%s: the server is read-only; connect to the primary, or turn off read_only: %w", source, err)
 	case erTooManyConns, erUserLimit, erUserConnections:
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "the connection limit of the server or user is reached", Err: err, MayPass: true,
+			Source: source, Setting: settingname.Database, Reason: "the connection limit of the server or user is reached", Err: err, Transient: true,
 			Fix: "raise max_connections or the user's MAX_USER_CONNECTIONS, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	}
 	if answer, reason := d.Answer(err); answer == engine.SetUp && reason == "" { // no statement caused it
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "cannot connect with these settings", Err: err, MayPass: true,
+			Source: source, Setting: settingname.Database, Reason: "cannot connect with these settings", Err: err, Transient: true,
 			Fix: "check the TLS settings, the user's authentication method and the DSN parameters",
 		}
 	}

@@ -86,7 +86,7 @@ func TestInFlightRows_BlockNoInserts(t *testing.T) {
 		require.NoError(t, err)
 		_, err = tx.ExecContext(t.Context(), "SET SESSION innodb_lock_wait_timeout = 1")
 		require.NoError(t, err)
-		require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("c")}))
+		require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte("c")}))
 		require.NoError(t, tx.Commit())
 		require.NoError(t, sqltest.Settle(c, d, ack))
 	})

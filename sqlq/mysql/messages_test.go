@@ -23,9 +23,9 @@ func TestSingleMessagesWithHugeIDs(t *testing.T) {
 		q := newQueue(t, db, table)
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY id BIGINT UNSIGNED NOT NULL")
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (id, queue, payload) VALUES (18446744073709551614, 'main', 'a'), (18446744073709551615, 'main', 'b')")
-		first, next, err := q.List(t.Context(), sqlq.Selection{Limit: 1})
+		first, next, err := q.List(t.Context(), sqlq.ListQuery{Limit: 1})
 		require.NoError(t, err)
-		rest, _, err := q.List(t.Context(), sqlq.Selection{After: next})
+		rest, _, err := q.List(t.Context(), sqlq.ListQuery{After: next})
 		require.NoError(t, err)
 		for i, info := range append(first, rest...) {
 			assert.Equal(t, string(rune('a'+i)), string(info.Message.Body))

@@ -136,17 +136,17 @@ func (q Queue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobPage, err
 // Use Len for an exact total, [Queue.Depth] for monitoring, and [Queue.CountJobs] for a count by job state.
 func (q Queue) Len(ctx context.Context) (int, error) { return q.Queue.Len(ctx) }
 
-// List returns a page of messages in row id order, and the value of Selection.After for the next page. See
+// List returns a page of messages in row id order, and the value of ListQuery.After for the next page. See
 // [sqlq.Queue].
 //
 // Use List to visit every message, [Queue.Jobs] to browse or search one state, and [Queue.SelectJobs] for the ids of a
 // bulk change.
-func (q Queue) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+func (q Queue) List(ctx context.Context, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	return q.Queue.List(ctx, s)
 }
 
 // ListIn is like [Queue.List], but reads in the caller's transaction. See [engine.Queue.ListIn].
-func (q Queue) ListIn(ctx context.Context, tx engine.Execer, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+func (q Queue) ListIn(ctx context.Context, tx engine.Execer, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	return q.Queue.ListIn(ctx, tx, s)
 }
 

@@ -192,7 +192,7 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 	}
 	switch {
 	case relation == "", relation == "BASE TABLE" && storage == "": // MariaDB can omit a table during ALTER TABLE
-		return nil, &settle.ConfigError{Setting: "Name", Reason: "the catalog describes only part of the table", Fix: "wait for a running ALTER TABLE, or run CHECK TABLE", MayPass: true}
+		return nil, &settle.ConfigError{Setting: "Name", Reason: "the catalog describes only part of the table", Fix: "wait for a running ALTER TABLE, or run CHECK TABLE", Transient: true}
 	case relation != "BASE TABLE" && relation != "SYSTEM VERSIONED": // the latter is a MariaDB table with history
 		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("it is a %s, whose rows cannot be locked and deleted", strings.ToLower(relation)), Fix: "use the underlying table, or another name (app.Config.TablePrefix, -table-prefix)"}
 	case !strings.EqualFold(storage, "InnoDB"):

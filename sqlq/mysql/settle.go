@@ -183,13 +183,3 @@ func (dialect) Committed() string {
 
 // transactionName identifies the current transaction for Committed.
 const transactionName = "CAST(CONNECTION_ID() AS CHAR)"
-
-// Purge implements engine.Dialect.
-func (dialect) Purge(l *engine.Layout) string {
-	conditions := []string{""}
-	if l.Has(engine.RoleGroup) {
-		conditions[0] = l.Q(engine.RoleGroup) + " = :group"
-	}
-	conditions = append(conditions, fmt.Sprintf("%s < %s - INTERVAL (:before) MICROSECOND", l.Q(engine.RoleProcessedAt), now(l.Column(engine.RoleProcessedAt))))
-	return fmt.Sprintf("DELETE FROM %s WHERE %s LIMIT :limit", l.Ref(), where(conditions...))
-}

@@ -262,7 +262,7 @@ func TestOpen_WarnsAboutLocalTimeDefault(t *testing.T) {
 	})
 }
 
-// Reaching the connection limit is a temporary error (MayPass). A locked account is not.
+// Reaching the connection limit is a temporary error (Transient). A locked account is not.
 func TestOpen_ConnectionLimitIsTemporary(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
@@ -278,13 +278,13 @@ func TestOpen_ConnectionLimitIsTemporary(t *testing.T) {
 		require.NoError(t, err)
 		theirs := openDSN(t, dsn, Options{}).Queue(q.Table())
 		e := sqltest.OpenError(t, theirs, settle.Registration{})
-		assert.True(t, e.MayPass, "%v", e)
+		assert.True(t, e.Transient, "%v", e)
 		assert.ErrorContains(t, e, "MAX_USER_CONNECTIONS")
 		require.NoError(t, held.Close())
 		require.NoError(t, first.Close())
 		sqltest.Exec(t, &db.db, fmt.Sprintf("ALTER USER %s ACCOUNT LOCK", user))
 		e = sqltest.OpenError(t, theirs, settle.Registration{})
-		assert.False(t, e.MayPass)
+		assert.False(t, e.Transient)
 		assert.Equal(t, "database", e.Setting)
 	})
 }

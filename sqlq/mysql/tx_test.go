@@ -247,7 +247,7 @@ func TestPublishInATransaction(t *testing.T) {
 		for _, commit := range []bool{false, true} {
 			tx, err := db.SQL().BeginTx(t.Context(), nil)
 			require.NoError(t, err)
-			require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("a?b'; --"), Key: "k", Headers: settle.Headers{"n": int64(1)}}))
+			require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte("a?b'; --"), Key: "k", Headers: settle.Headers{"n": int64(1)}}))
 			assert.Zero(t, sqltest.One[int](t, &db.db, sqltest.Queued))
 			if !commit {
 				require.NoError(t, tx.Rollback())
@@ -374,7 +374,7 @@ func TestSavepointsOutliveTheHandler(t *testing.T) {
 }
 
 // Another database has a table with the same name. A handler that switches to it with USE still
-// acks its own message, and no row of the other table is claimed. PublishTx on a transaction of the
+// acks its own message, and no row of the other table is claimed. In(tx).Publish on a transaction of the
 // other database writes to the queue's table.
 func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 	services.Extended(t)
@@ -387,7 +387,7 @@ func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 		sqltest.Publish(t, newQueue(t, theirs, q.Table()), "theirs")
 		tx, err := theirs.SQL().BeginTx(t.Context(), nil)
 		require.NoError(t, err)
-		require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("a")}, settle.Message{Body: []byte("b")}))
+		require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte("a")}, settle.Message{Body: []byte("b")}))
 		require.NoError(t, tx.Commit())
 		sqltest.Publish(t, q, "c")
 		var handled atomic.Int64

@@ -72,7 +72,7 @@ func (k keyedTable) othersPublish(t *testing.T, queue string, keys ...string) {
 	}
 	for _, m := range msgs {
 		tx := k.begin(t, 1)
-		require.NoError(t, k.PublishTx(t.Context(), tx, m), "the key %q in queue %q, alongside %q", m.Unique.Key, m.To, queue)
+		require.NoError(t, k.In(tx).Publish(t.Context(), m), "the key %q in queue %q, alongside %q", m.Unique.Key, m.To, queue)
 		require.NoError(t, tx.Rollback())
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
@@ -103,7 +103,7 @@ func TestUniqueKey_OpenTransactionBlocksNoOtherKey(t *testing.T) {
 			}
 			require.NoError(t, k.Publish(t.Context(), k.message(state, "e"), k.message(state, "p")))
 			tx := k.begin(t, 1)
-			receipts, err := k.EnqueueTx(t.Context(), tx, k.message(state, "k"), k.message(state, ""))
+			receipts, err := k.In(tx).Enqueue(t.Context(), k.message(state, "k"), k.message(state, ""))
 			require.NoError(t, err)
 			if k.scope.For == 0 {
 				assert.NotEmpty(t, receipts[0].ID, state)
@@ -120,13 +120,13 @@ func TestUniqueKey_WaitingTransactionBlocksNoOtherKey(t *testing.T) {
 		require.NoError(t, k.Publish(t.Context(), k.message("m", "e"), k.message("m", "p")))
 		holder := k.begin(t, 1)
 		waiter := k.begin(t, 3600)
-		first, err := k.EnqueueTx(t.Context(), holder, k.message("m", "k"))
+		first, err := k.In(holder).Enqueue(t.Context(), k.message("m", "k"))
 		require.NoError(t, err)
 		var session int
 		require.NoError(t, waiter.QueryRow("SELECT CONNECTION_ID()").Scan(&session))
 		var second []sqlq.Receipt
 		var waiting sync.WaitGroup
-		waiting.Go(func() { second, err = k.EnqueueTx(t.Context(), waiter, k.message("m", "k")) })
+		waiting.Go(func() { second, err = k.In(waiter).Enqueue(t.Context(), k.message("m", "k")) })
 		sqltest.Eventually(t, k.Database(), 1, fmt.Sprintf("SELECT COUNT(*) FROM information_schema.processlist WHERE id = %d AND info LIKE '%%ON DUPLICATE KEY%%'", session))
 
 		k.othersPublish(t, "m", "", "a", "l", "x")
@@ -151,7 +151,7 @@ func TestUniqueKey_DistinctKeysAbortNoTransaction(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if err := k.PublishTx(t.Context(), tx, k.message("m", fmt.Sprint("k", key))); err != nil {
+			if err := k.In(tx).Publish(t.Context(), k.message("m", fmt.Sprint("k", key))); err != nil {
 				return errors.Join(err, tx.Rollback())
 			}
 			return tx.Commit()
@@ -187,7 +187,7 @@ func TestUniqueReplace_FindsAnyTypeOfID(t *testing.T) {
 			first, err := q.Enqueue(t.Context(), m, m)
 			require.NoError(t, err, idType)
 			m.Body = []byte("last")
-			last, err := q.EnqueueTx(t.Context(), tx, m, settle.Message{Unique: settle.Unique{Key: "k"}})
+			last, err := q.In(tx).Enqueue(t.Context(), m, settle.Message{Unique: settle.Unique{Key: "k"}})
 			require.NoError(t, err, idType)
 			require.NoError(t, tx.Commit())
 			duplicate := sqlq.Receipt{ID: first[0].ID, Duplicate: true}

@@ -70,41 +70,6 @@ func (b *Box) Count(ctx context.Context) (Counts, error) {
 	return c, b.explain("counting records", err)
 }
 
-// Aside is a record that the relay dead-lettered.
-type Aside struct {
-	ID     string
-	Key    string
-	Sends  int    // the number of earlier sends and failed tries
-	Reason string // why it was dead-lettered
-}
-
-// SetAside returns up to limit records that the relay dead-lettered, oldest first.
-func (b *Box) SetAside(ctx context.Context, limit int) ([]Aside, error) {
-	t, err := b.open(ctx, b.db.DB)
-	if err != nil {
-		return nil, err
-	}
-	side := t.side
-	text := fmt.Sprintf("SELECT %s, coalesce(%s, ''), %s, coalesce(%s, '') FROM %s AS t WHERE t.%s = %s ORDER BY t.%s, t.%s",
-		side.Out(schema.RoleID, "t"), side.Out(schema.RoleKey, "t"), side.Out(schema.RoleAttempt, "t"), side.Out(schema.RoleCause, "t"), side.Ref(),
-		side.Q(schema.RoleGroup), side.In(schema.RoleGroup, ":aside"), side.Q(schema.RoleRetryAfter), side.Q(schema.RoleID))
-	text = b.db.Dialect.First(text, max(limit, 0))
-	var all []Aside
-	err = b.store.Query(ctx, b.db.DB, text, schema.Args{}, func(rows driver.Rows) error {
-		var a Aside
-		var id any
-		var next int64
-		if err := rows.Scan(&id, &a.Key, &next, &a.Reason); err != nil {
-			return err
-		}
-		a.ID = schema.IDText(id)
-		a.Sends = int(max(next-2, 0)) // the dead-lettering claim counted but sent nothing
-		all = append(all, a)
-		return nil
-	})
-	return all, b.explain("listing dead-lettered records", err)
-}
-
 // SendAgain redrives the dead-lettered records with the given ids, or all that the relay set aside
 // if there are no ids. It returns their number. The records start again behind the current backlog,
 // and no longer expire.

@@ -91,7 +91,7 @@ func TestRelay_PurgesRecordsOlderThanKeep(t *testing.T) {
 		stop := start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 		awaitCounts(t, box, outbox.Counts{SetAside: 1})
 		stop()
-		aside, err := box.SetAside(context.Background(), 1)
+		aside, _, err := deadletter.List(context.Background(), box.DeadLetters(), deadletter.Query{})
 		require.NoError(t, err)
 		// The application has processed the dead letter by other means.
 		first, err := box.MarkIn(context.Background(), db.Database().DB, &settle.Delivery{Headers: settle.Headers{outbox.DefaultHeader: aside[0].ID}})

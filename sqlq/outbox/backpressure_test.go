@@ -38,6 +38,6 @@ func TestRelay_ShortLeaseKeepsABoundedQueueBusy(t *testing.T) {
 		t.Logf("the consumer finishes after %v", busyFor)
 		assert.Equal(t, jobs, len(queue.copies()))
 		assert.Less(t, busyFor, 45*time.Second)
-		assert.Empty(t, log.of(outbox.EventSetAside))
+		assert.Empty(t, log.of(outbox.EventDeadLettered))
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/rabbit"
@@ -182,15 +183,15 @@ func testOneRecordRejected(t *testing.T, v *vhost) {
 					q.await(t, good)
 					require.Eventually(t, func() bool { // skips the wait of a parked record
 						db.exec(t, "UPDATE outbox_relay SET locked_until = NULL WHERE state = 'waiting' AND reason IS NOT NULL AND next_send = 2 AND id = '"+lastParked(log)+"'")
-						return log.count(outbox.EventSetAside) > aside
+						return log.count(outbox.EventDeadLettered) > aside
 					}, sqltest.Deadline, 50*time.Millisecond)
 					awaitCounts(t, box, outbox.Counts{Waiting: 19 * (aside + 1), SetAside: aside + 1})
 				}
 				q.once(t, good)
-				all, err := box.SetAside(context.Background(), 100)
+				all, _, err := deadletter.List(context.Background(), box.DeadLetters(), deadletter.Query{})
 				require.NoError(t, err)
 				for _, a := range all {
-					assert.Contains(t, a.Reason, c.reason)
+					assert.Contains(t, a.Cause, c.reason)
 				}
 				assert.NotContains(t, log.log(), "broker unavailable")
 				assert.Equal(t, 1, strings.Count(log.log(), "records dead-lettered"), "each reason is logged once: %s", log.log())
@@ -235,7 +236,7 @@ func testAllRecordsRejected(t *testing.T, v *vhost) {
 				stores = append(stores, func() {
 					q.await(t, ids)
 					q.once(t, ids)
-					assert.Empty(t, log.of(outbox.EventSetAside))
+					assert.Empty(t, log.of(outbox.EventDeadLettered))
 					assert.LessOrEqual(t, strings.Count(log.log(), "\n"), 3, log.log())
 				})
 			}

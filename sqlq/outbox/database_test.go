@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/faults"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -252,9 +253,9 @@ func TestRelay_DeadLettersRecordHiddenByRowSecurity(t *testing.T) {
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})
 	assert.Equal(t, []string{"seen"}, bodies(p.copies()))
 	assert.Contains(t, log.log(), "guarantee weakened")
-	aside, err := box.SetAside(t.Context(), 1)
+	aside, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{})
 	require.NoError(t, err)
-	assert.Contains(t, aside[0].Reason, "row level security")
+	assert.Contains(t, aside[0].Cause, "row level security")
 
 	db.exec(t, "ALTER TABLE outbox DISABLE ROW LEVEL SECURITY")
 	_, err = box.SendAgain(t.Context())

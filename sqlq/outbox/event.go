@@ -1,27 +1,25 @@
 package outbox
 
-import (
-	"fmt"
-)
+import "fmt"
 
 // EventKind is the kind of an [Event].
 type EventKind uint8
 
 // The kinds of event.
 const (
-	EventSent       EventKind = iota + 1 // the broker confirmed send number Sends of a record
-	EventParked                          // a record failed with Err while others succeeded; it is retried
-	EventSetAside                        // a record was dead-lettered because of Err
-	EventHeld                            // up to Records records wait because nothing can be read or sent
-	EventMarked                          // a record was marked; if Err is set, only in the relay table
-	EventMarkFailed                      // marking failed with Err; the handler's outcome is unchanged
-	EventSkipped                         // a copy of a marked record was acked without its handler
-	EventPurged                          // Records finished records were deleted
-	EventExpired                         // a record expired and is no longer sent
+	EventSent         EventKind = iota + 1 // the broker confirmed send number Sends of a record
+	EventParked                            // a record failed with Err while others succeeded; it is retried
+	EventDeadLettered                      // a record was dead-lettered because of Err
+	EventHeld                              // up to Records records wait because nothing can be read or sent
+	EventMarked                            // a record was marked; if Err is set, only in the relay table
+	EventMarkFailed                        // marking failed with Err; the handler's outcome is unchanged
+	EventSkipped                           // a copy of a marked record was acked without its handler
+	EventPurged                            // Records finished records were deleted
+	EventExpired                           // a record expired and is no longer sent
 )
 
 var eventWords = [...]string{
-	EventSent: "sent", EventParked: "parked", EventSetAside: "set aside", EventHeld: "held", EventMarked: "marked",
+	EventSent: "sent", EventParked: "parked", EventDeadLettered: "set aside", EventHeld: "held", EventMarked: "marked",
 	EventMarkFailed: "mark failed", EventSkipped: "skipped", EventPurged: "purged", EventExpired: "expired",
 }
 

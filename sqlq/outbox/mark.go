@@ -166,7 +166,7 @@ func (b *Box) lookUpDelivery(ctx context.Context, id string, d *settle.Delivery)
 		err = b.checkReceiptPrivileges(ctx, m)
 	}
 	var config *settle.ConfigError
-	if errors.As(err, &config) && !config.MayPass {
+	if errors.As(err, &config) && !config.Transient {
 		return screenFail, err
 	}
 	if err != nil {

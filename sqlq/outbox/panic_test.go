@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
@@ -40,9 +41,9 @@ func TestRelay_SurvivesPanicsInCallbacks(t *testing.T) {
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Lease: lease, MaxSends: 2})
 		assert.ElementsMatch(t, []string{"a", "b"}, bodies(p.await(t, 2)))
 		awaitCounts(t, box, outbox.Counts{SetAside: 1})
-		aside, err := box.SetAside(t.Context(), 1)
+		aside, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{})
 		require.NoError(t, err)
-		assert.Contains(t, aside[0].Reason, "panicked")
+		assert.Contains(t, aside[0].Cause, "panicked")
 		assert.Len(t, p.copies(), 2)
 		require.Eventually(t, func() bool { return strings.Contains(log.log(), `callback="outbox: Options.Observe"`) }, sqltest.Deadline, time.Millisecond)
 		assert.Equal(t, 1, strings.Count(log.log(), "callback panicked"))

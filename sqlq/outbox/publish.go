@@ -31,9 +31,7 @@ const recheckEvery = 250 * time.Millisecond
 // may rely on the lanes to limit its concurrent calls.
 func (r *Relay) newSender(n int) *sender {
 	queues, _ := r.Publisher.(router)
-	marked, ofBroker := exacttype.Check(r.Publisher)
-	_, hasDestination := r.Publisher.(interface{ Destination() settle.Place })
-	ofBroker = ofBroker || hasDestination && !marked // an earlier release of a broker's module has no mark
+	ofBroker := exacttype.Is(r.Publisher)
 	return &sender{changed: make(chan struct{}), finished: make(chan struct{}, 1), dispatcher: dispatch.New(dispatch.Config{
 		Lanes: n, Batch: r.Batch, Bytes: maxBodies, PublishTimeout: r.PublishTimeout, MaxBackoff: r.MaxBackoff, Lease: r.Lease,
 		Separate: len(queues) > 1 || ofBroker, Share: ofBroker, Queues: queues.names(),

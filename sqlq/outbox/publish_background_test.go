@@ -41,11 +41,6 @@ type markedPublisher struct {
 // brokerPublisher makes p look like the Publisher of a broker, which serves all queues.
 func brokerPublisher(p settle.Publisher) settle.Publisher { return &markedPublisher{Publisher: p} }
 
-// unmarkedPublisher is like the Publisher of an earlier release of a broker's module, or a custom one with its method.
-type unmarkedPublisher struct{ settle.Publisher }
-
-func (unmarkedPublisher) Destination() settle.Place { return settle.Place{} }
-
 func silence(ctx context.Context, _ ...settle.Message) error {
 	<-ctx.Done()
 	return ctx.Err()
@@ -98,7 +93,7 @@ func TestRelay_FailingQueueDelaysNoOther(t *testing.T) {
 							require.Less(t, sent[second].at.Sub(recorded), 700*time.Millisecond)
 						}
 					}
-					assert.Empty(t, log.of(outbox.EventSetAside))
+					assert.Empty(t, log.of(outbox.EventDeadLettered))
 				})
 			})
 		})
@@ -107,33 +102,26 @@ func TestRelay_FailingQueueDelaysNoOther(t *testing.T) {
 
 func TestRelay_SlowDestinationAmongManyDelaysNoOther(t *testing.T) {
 	t.Parallel()
-	for name, wrap := range map[string]func(settle.Publisher) settle.Publisher{
-		"a broker's Publisher": brokerPublisher,
-		"an earlier release":   func(p settle.Publisher) settle.Publisher { return unmarkedPublisher{p} },
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				const destinations = 20
-				db, box, _ := standard(t, newStore(t, inSQLite))
-				broker := new(fakePublisher)
-				start(t, &outbox.Relay{Box: box, Publisher: wrap(publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
-					if msgs[0].To == "reports" {
-						ctxtime.Sleep(ctx, 10*time.Second)
-					}
-					return broker.Publish(ctx, msgs...)
-				}))})
-				for i := range destinations {
-					db.record(t, box, settle.Message{To: fmt.Sprint(i)})
-				}
-				broker.await(t, destinations)
-				db.record(t, box, settle.Message{To: "reports"})
-				ctxtime.Sleep(t.Context(), 100*time.Millisecond)
-				db.record(t, box, settle.Message{To: "emails"})
-				ctxtime.Sleep(t.Context(), 2*time.Second)
-				assert.Len(t, broker.copies(), destinations+1)
-			})
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		const destinations = 20
+		db, box, _ := standard(t, newStore(t, inSQLite))
+		broker := new(fakePublisher)
+		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher(publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
+			if msgs[0].To == "reports" {
+				ctxtime.Sleep(ctx, 10*time.Second)
+			}
+			return broker.Publish(ctx, msgs...)
+		}))})
+		for i := range destinations {
+			db.record(t, box, settle.Message{To: fmt.Sprint(i)})
+		}
+		broker.await(t, destinations)
+		db.record(t, box, settle.Message{To: "reports"})
+		ctxtime.Sleep(t.Context(), 100*time.Millisecond)
+		db.record(t, box, settle.Message{To: "emails"})
+		ctxtime.Sleep(t.Context(), 2*time.Second)
+		assert.Len(t, broker.copies(), destinations+1)
+	})
 }
 
 func TestRelay_LimitsTheRecordsThatWaitForASilentQueue(t *testing.T) {

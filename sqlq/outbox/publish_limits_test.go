@@ -62,6 +62,11 @@ func TestRelay_LimitsTheCallsOfAPublisherThatEmbedsABrokers(t *testing.T) {
 	})
 }
 
+// unmarkedPublisher is a custom Publisher with the Destination method of a broker's.
+type unmarkedPublisher struct{ settle.Publisher }
+
+func (unmarkedPublisher) Destination() settle.Place { return settle.Place{} }
+
 func TestRelay_LimitsTheCallsOfAPublisherWithADestinationMethod(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

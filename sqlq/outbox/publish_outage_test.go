@@ -114,7 +114,7 @@ func TestRelay_StopsCountingTriesWhenEveryRecordIsDenied(t *testing.T) {
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Batch: 2, Lease: time.Second, MaxSends: 2})
 		ctxtime.Sleep(t.Context(), 10*time.Second)
 		assert.NotEmpty(t, log.of(outbox.EventHeld))
-		assert.Empty(t, log.of(outbox.EventSetAside))
+		assert.Empty(t, log.of(outbox.EventDeadLettered))
 	})
 }
 
@@ -133,7 +133,7 @@ func TestRelay_DeadLettersNothingWhenARejectionOfAllBeginsDuringACall(t *testing
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 		ctxtime.Sleep(t.Context(), 3*time.Second)
 		assert.NotEmpty(t, log.of(outbox.EventHeld))
-		assert.Empty(t, log.of(outbox.EventSetAside))
+		assert.Empty(t, log.of(outbox.EventDeadLettered))
 	})
 }
 
@@ -167,6 +167,6 @@ func TestRelay_ReportsAMissingDestinationWhoseRecordsShareAKey(t *testing.T) {
 		start(t, &outbox.Relay{Box: box, Publisher: twoQueues(new(fakePublisher), reports)})
 		ctxtime.Sleep(t.Context(), 3*time.Second)
 		assert.NotEmpty(t, log.of(outbox.EventHeld))
-		assert.Empty(t, log.of(outbox.EventSetAside))
+		assert.Empty(t, log.of(outbox.EventDeadLettered))
 	})
 }

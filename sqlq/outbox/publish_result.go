@@ -28,7 +28,7 @@ func classify(err error) dispatch.Kind {
 		}
 		return dispatch.Rejected
 	case errors.As(err, &config):
-		if config.MayPass {
+		if config.Transient {
 			return dispatch.Timeout
 		}
 		return dispatch.Misconfigured

@@ -77,7 +77,7 @@ func TestRelay_DeadLettersTheLastRecordsOfAnIdleOutbox(t *testing.T) {
 					Box: box, Publisher: twoQueues(emails, reports), Done: outbox.OnConfirm, Lease: time.Second, PublishTimeout: time.Second, MaxSends: 3,
 				})
 				time.Sleep(10 * time.Second)
-				assert.Equal(t, 2, log.count(outbox.EventSetAside))
+				assert.Equal(t, 2, log.count(outbox.EventDeadLettered))
 				assert.Equal(t, 1, log.count(outbox.EventSent))
 				assert.Len(t, emails.copies(), c.copies)
 			})
@@ -116,7 +116,7 @@ func TestRelay_KeepsKeyOrderUnderRandomErrors(t *testing.T) {
 		db, box, log := standard(t, newStore(t, inSQLite))
 		passing := []error{
 			errors.New("nack"), settle.ErrBlocked, settle.ErrSessionLost, context.DeadlineExceeded, settle.ErrUnconfirmed,
-			&settle.ConfigError{Source: "p", Reason: "a limit", MayPass: true}, fmt.Errorf("%w: %w", settle.ErrSessionLost, settle.ErrUnconfirmed),
+			&settle.ConfigError{Source: "p", Reason: "a limit", Transient: true}, fmt.Errorf("%w: %w", settle.ErrSessionLost, settle.ErrUnconfirmed),
 		}
 		final := []error{errPermission, settle.ErrUnroutable, settle.Permanent(errBroken), errPermission}
 		p := &fakePublisher{answer: func(m settle.Message) error { // called with the publisher's lock held
@@ -235,9 +235,9 @@ func TestRelay_DeadLettersMissingDestinationAfterMaxSends(t *testing.T) {
 			reports := &fakePublisher{answer: func(settle.Message) error { return errNoExchange }}
 			start(t, &outbox.Relay{Box: box, Publisher: twoQueues(emails, reports), Done: outbox.OnConfirm, Lease: lease, MaxSends: 2})
 			emails.await(t, 10)
-			assert.Empty(t, log.of(outbox.EventSetAside))
+			assert.Empty(t, log.of(outbox.EventDeadLettered))
 			awaitCounts(t, box, outbox.Counts{SetAside: 10})
-			for _, e := range log.of(outbox.EventSetAside) {
+			for _, e := range log.of(outbox.EventDeadLettered) {
 				assert.Equal(t, 2, e.Sends)
 				assert.ErrorContains(t, e.Err, reason)
 			}

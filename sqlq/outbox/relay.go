@@ -233,7 +233,7 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 			own.health.setDatabase(err)
 		}
 		var config *settle.ConfigError
-		final := errors.As(err, &config) && !config.MayPass
+		final := errors.As(err, &config) && !config.Transient
 		switch {
 		case err == nil:
 			started = true

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
@@ -157,7 +158,7 @@ func TestRelay_BacksOffResendsOfUnmarkedRecords(t *testing.T) {
 				assert.GreaterOrEqual(t, at[i+1].Sub(at[i]), pause, "record %s, pause %d", id, i+1)
 			}
 		}
-		aside := log.of(outbox.EventSetAside)
+		aside := log.of(outbox.EventDeadLettered)
 		require.Len(t, aside, records)
 		assert.Equal(t, 5, aside[0].Sends)
 		assert.ErrorContains(t, aside[0].Err, "not marked after 5 sends")
@@ -187,14 +188,14 @@ func TestRelay_DeadLettersPermanentFailureImmediately(t *testing.T) {
 		assert.Equal(t, []string{"a", "b"}, bodies(p.await(t, 2)))
 		awaitCounts(t, box, outbox.Counts{Waiting: 2, SetAside: 2})
 
-		aside, err := box.SetAside(context.Background(), 10)
+		aside, _, err := deadletter.List(context.Background(), box.DeadLetters(), deadletter.Query{})
 		require.NoError(t, err)
 		require.Len(t, aside, 2)
-		assert.Equal(t, "too large", aside[0].Reason)
-		assert.Zero(t, aside[0].Sends)
-		assert.Equal(t, "one", aside[0].Key)
-		assert.Contains(t, aside[1].Reason, "could not be routed")
-		assert.Len(t, log.of(outbox.EventSetAside), 2)
+		assert.Equal(t, "too large", aside[0].Cause)
+		assert.Zero(t, aside[0].Attempts)
+		assert.Equal(t, "one", aside[0].Message.Key)
+		assert.Contains(t, aside[1].Cause, "could not be routed")
+		assert.Len(t, log.of(outbox.EventDeadLettered), 2)
 		assert.Contains(t, log.log(), "records dead-lettered")
 
 		// Fix the cause and redrive the records.
@@ -251,10 +252,10 @@ func TestRelay_TransientFailureBlocksOnlyItsKey(t *testing.T) {
 			assert.GreaterOrEqual(t, at[1].Sub(at[0]), lease)
 			assert.GreaterOrEqual(t, at[2].Sub(at[1]), 2*lease, "the pause doubles")
 			assert.Len(t, log.of(outbox.EventParked), 5)
-			aside, err := box.SetAside(context.Background(), 1)
+			aside, _, err := deadletter.List(context.Background(), box.DeadLetters(), deadletter.Query{})
 			require.NoError(t, err)
-			assert.Equal(t, "failed after 3 tries; last error: the queue is full", aside[0].Reason)
-			assert.Equal(t, 3, aside[0].Sends)
+			assert.Equal(t, "failed after 3 tries; last error: the queue is full", aside[0].Cause)
+			assert.Equal(t, 3, aside[0].Attempts)
 		})
 	})
 }

@@ -252,10 +252,10 @@ func (w *simulation) attachEvents(db *postgres.DB) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, e := range w.events {
-		switch t := byID[e.Record]; e.Kind {
-		case outbox.EventParked:
+		switch t := byID[e.Record]; e.Kind.String() { // compare-relay.sh builds this file with older commits too
+		case "parked":
 			t.parked = append(t.parked, e.at)
-		case outbox.EventSetAside:
+		case "set aside":
 			t.dead = true
 			t.sends = e.Sends
 		}

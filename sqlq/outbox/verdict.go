@@ -73,5 +73,5 @@ func (s *session) deadLetter(r *record, reason error) {
 		reason = fmt.Errorf("%w; declare the destination, then call SendAgain", reason)
 	}
 	r.verdict = settle.Verdict{Action: settle.ActionDeadLetter, Cause: reason}
-	s.Box.emit(Event{Kind: EventSetAside, Record: r.idText, Sends: r.d.Attempt - 1, Err: reason})
+	s.Box.emit(Event{Kind: EventDeadLettered, Record: r.idText, Sends: r.d.Attempt - 1, Err: reason})
 }

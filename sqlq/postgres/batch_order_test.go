@@ -30,7 +30,7 @@ func TestPublish_KeepsOrderWithSimpleProtocol(t *testing.T) {
 		}
 	}
 	require.NoError(t, q.Publish(t.Context(), msgs[:1200]...))
-	require.NoError(t, pgx.BeginFunc(t.Context(), db.Pool(), func(tx pgx.Tx) error { return q.PublishTx(t.Context(), tx, msgs[1200:]...) }))
+	require.NoError(t, pgx.BeginFunc(t.Context(), db.Pool(), func(tx pgx.Tx) error { return q.In(tx).Publish(t.Context(), msgs[1200:]...) }))
 	assert.Zero(t, sqltest.One[int](t, &db.db, `SELECT count(*) FROM
 		(SELECT id::int + row_number() OVER (ORDER BY retry_after, id) AS sum FROM jobs) AS t WHERE sum <> 2401`), "rows out of order")
 }

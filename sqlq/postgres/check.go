@@ -40,7 +40,7 @@ func (dialect) Explain(source string, err error) error {
 	switch c := sqlState(err); {
 	case c == codeWrongState && errors.As(err, &e) && isFatal(e):
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "it does not accept connections", Err: err, MayPass: true,
+			Source: source, Setting: settingname.Database, Reason: "it does not accept connections", Err: err, Transient: true,
 			Fix: "ALTER DATABASE ... ALLOW_CONNECTIONS true, or correct the name",
 		}
 	case c == codeNoPrivilege:
@@ -55,12 +55,12 @@ func (dialect) Explain(source string, err error) error {
 		return configError(settingname.Database, "authentication failed", "correct the user and password, or pg_hba.conf")
 	case c == codeAlreadyPrepared, c == codeNotPrepared:
 		return &settle.ConfigError{
-			Source: source, Setting: "dsn", Reason: "a connection pooler shares server connections between clients, which breaks prepared statements", Err: err, MayPass: true,
+			Source: source, Setting: "dsn", Reason: "a connection pooler shares server connections between clients, which breaks prepared statements", Err: err, Transient: true,
 			Fix: "set max_prepared_statements in pgbouncer.ini (PgBouncer 1.21 or newer), or add default_query_exec_mode=exec to the DSN",
 		}
 	case c == codeTooManyConns:
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "the connection limit of the server, database or user is reached, or that of a pooler", Err: err, MayPass: true,
+			Source: source, Setting: settingname.Database, Reason: "the connection limit of the server, database or user is reached, or that of a pooler", Err: err, Transient: true,
 			Fix: "raise max_connections or the CONNECTION LIMIT or the pooler's pool size, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	default:

@@ -36,7 +36,7 @@ func (k *checker) settings(ctx context.Context) error {
 	case readOnlyDefault:
 		return &settle.ConfigError{
 			Source: k.source, Setting: "default_transaction_read_only", Reason: "sessions are read-only, so messages cannot be claimed or settled",
-			Fix: "turn it off for this user and database", MayPass: true,
+			Fix: "turn it off for this user and database", Transient: true,
 		}
 	}
 	if err := checkEncoding(ctx, k.queries()); err != nil {

@@ -78,13 +78,13 @@ func TestPublishSQLTx_IsVisibleOnlyAfterCommit(t *testing.T) {
 		for _, end := range []func(*sql.Tx) error{(*sql.Tx).Rollback, (*sql.Tx).Commit} {
 			tx, err := pool(db).BeginTx(t.Context(), nil)
 			require.NoError(t, err)
-			require.NoError(t, q.PublishSQLTx(t.Context(), tx, message))
+			require.NoError(t, q.InSQL(tx).Publish(t.Context(), message))
 			n, err := q.Len(t.Context())
 			require.NoError(t, err)
 			assert.Zero(t, n)
 			again := message
 			again.Unique.Tell = true
-			require.ErrorIs(t, q.PublishSQLTx(t.Context(), tx, again), settle.ErrDuplicate)
+			require.ErrorIs(t, q.InSQL(tx).Publish(t.Context(), again), settle.ErrDuplicate)
 			require.NoError(t, end(tx))
 		}
 		d := sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0]
@@ -92,7 +92,7 @@ func TestPublishSQLTx_IsVisibleOnlyAfterCommit(t *testing.T) {
 		assert.Equal(t, "k", d.Key)
 		assert.Equal(t, settle.Headers{"n": int64(1)}, d.Headers)
 	}
-	require.ErrorContains(t, h.open(t, Options{}).Queue(sqlq.Standard("jobs", "main")).PublishSQLTx(t.Context(), nil, settle.Message{}), "is nil")
+	require.ErrorContains(t, h.open(t, Options{}).Queue(sqlq.Standard("jobs", "main")).InSQL(nil).Publish(t.Context(), settle.Message{}), "is nil")
 }
 
 // The caller's pool stays open, but the closed DB starts no transaction on it.

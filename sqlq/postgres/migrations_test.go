@@ -44,7 +44,7 @@ func TestDiffReplacesAnInvalidIndex(t *testing.T) {
 	q := engine.NewQueue(db, sqlq.Standard("jobs", "main"))
 	var index string
 	for _, s := range q.Migrations() {
-		if s.Alone {
+		if s.NoTransaction {
 			index = s.Up[0]
 			continue
 		}

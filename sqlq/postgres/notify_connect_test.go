@@ -42,7 +42,7 @@ func TestNotify_ListensWithEveryKindOfPool(t *testing.T) {
 
 		tx, err := std.BeginTx(t.Context(), nil)
 		require.NoError(t, err)
-		_, err = q.EnqueueSQLTx(t.Context(), tx, settle.Message{Body: []byte("b")})
+		_, err = q.InSQL(tx).Enqueue(t.Context(), settle.Message{Body: []byte("b")})
 		require.NoError(t, errors.Join(err, tx.Commit()))
 		sqltest.Exec(t, &publisher.db, "SELECT pg_notify($1, 'main')", q.Channel())
 		requireReceived(t, got, "b")

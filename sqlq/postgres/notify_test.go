@@ -82,7 +82,7 @@ func TestNotify_WakesConsumerInOtherProcess(t *testing.T) {
 
 		tx, err := db.Pool().Begin(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, publisher.PublishTx(t.Context(), tx, settle.Message{Body: []byte("b")}))
+		require.NoError(t, publisher.In(tx).Publish(t.Context(), settle.Message{Body: []byte("b")}))
 		require.NoError(t, tx.Commit(t.Context()))
 		requireReceived(t, got, "b")
 
@@ -144,7 +144,7 @@ func TestNotify_OnlyOneTransactionNotifiesPerInterval(t *testing.T) {
 	for range 3 {
 		tx, err := publisher.Pool().Begin(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{}, settle.Message{To: "other"}))
+		require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{}, settle.Message{To: "other"}))
 		require.NoError(t, tx.Commit(t.Context()))
 	}
 	sqltest.Exec(t, &publisher.db, "SELECT pg_notify($1, 'the last')", q.Channel())
@@ -168,7 +168,7 @@ func TestNotify_ListenerFindsLaterSilentCommits(t *testing.T) {
 	for _, body := range []string{"tells", "does not"} {
 		tx, err := db.Pool().Begin(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte(body)}))
+		require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte(body)}))
 		txs = append(txs, tx)
 	}
 	require.NoError(t, txs[0].Commit(t.Context()))
@@ -255,10 +255,10 @@ func TestNotify_SurvivesRollbackOfNotifyingTransaction(t *testing.T) {
 	got := startListener(t, h, publisher, q.Table(), time.Hour)
 	first, err := publisher.Pool().Begin(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, q.PublishTx(t.Context(), first, settle.Message{Body: []byte("a")}))
+	require.NoError(t, q.In(first).Publish(t.Context(), settle.Message{Body: []byte("a")}))
 	second, err := publisher.Pool().Begin(t.Context())
 	require.NoError(t, err)
-	require.NoError(t, q.PublishTx(t.Context(), second, settle.Message{Body: []byte("b")}))
+	require.NoError(t, q.In(second).Publish(t.Context(), settle.Message{Body: []byte("b")}))
 	require.NoError(t, second.Commit(t.Context()))
 	require.NoError(t, first.Rollback(t.Context()))
 	requireReceived(t, got, "b")

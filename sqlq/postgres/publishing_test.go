@@ -53,7 +53,7 @@ func TestPublishTx_UniqueKeyWithoutUpdatePrivilege(t *testing.T) {
 	for _, duplicate := range []bool{false, true} {
 		tx, err := db.SQL().BeginTx(t.Context(), nil)
 		require.NoError(t, err)
-		got, err := db.Queue(table).EnqueueSQLTx(t.Context(), tx, settle.Message{Unique: settle.Unique{Key: "k"}})
+		got, err := db.Queue(table).InSQL(tx).Enqueue(t.Context(), settle.Message{Unique: settle.Unique{Key: "k"}})
 		assert.NoError(t, err)
 		assert.Equal(t, []sqlq.Receipt{{ID: "1", Duplicate: duplicate}}, got)
 		require.NoError(t, tx.Commit())
@@ -80,7 +80,7 @@ func TestPublishTx_AmbiguousTableWithoutFreeConnection(t *testing.T) {
 		if tenant {
 			enter(Tx(tx))
 		}
-		_, err = db.Queue(table).EnqueueTx(t.Context(), tx, settle.Message{})
+		_, err = db.Queue(table).In(tx).Enqueue(t.Context(), settle.Message{})
 		if i == 0 {
 			assert.ErrorContains(t, err, "exists in several schemas")
 		} else {

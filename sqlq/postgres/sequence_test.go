@@ -47,7 +47,7 @@ func TestPublish_BlamesALaggingSequence(t *testing.T) {
 				requireSequenceBlamed(t, q.Publish(t.Context(), msgs...), "jobs_id_seq")
 				_, err := q.Enqueue(t.Context(), msgs...)
 				requireSequenceBlamed(t, err, "jobs_id_seq")
-				err = pgx.BeginFunc(t.Context(), db.Pool(), func(tx pgx.Tx) error { return q.PublishTx(t.Context(), tx, msgs...) })
+				err = pgx.BeginFunc(t.Context(), db.Pool(), func(tx pgx.Tx) error { return q.In(tx).Publish(t.Context(), msgs...) })
 				assert.ErrorContains(t, err, "is behind its table")
 				assert.False(t, settle.IsPermanent(err))
 			}

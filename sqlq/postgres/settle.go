@@ -215,14 +215,3 @@ func (dialect) Unlock(param string) string {
 func (dialect) Committed() string {
 	return "SELECT CASE pg_xact_status(" + cast(cast(":transaction", "text"), "xid8") + ") WHEN 'committed' THEN 1 WHEN 'aborted' THEN 0 END"
 }
-
-// Purge implements engine.Dialect.
-func (dialect) Purge(l *engine.Layout) string {
-	at := l.Column(engine.RoleProcessedAt)
-	mine := ""
-	if l.Has(engine.RoleGroup) {
-		mine = " AND t." + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
-	}
-	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(SELECT t.%s FROM %s AS t WHERE t.%s < %s - %s * interval '1 microsecond'%s LIMIT %s%s))",
-		l.Ref(), l.Q(engine.RoleID), l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleProcessedAt), nowIn(at), cast(":before", "bigint"), mine, cast(":limit", "bigint"), claimLock)
-}

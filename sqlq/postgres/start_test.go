@@ -298,8 +298,8 @@ func TestPublishTx_UnencodableMessageKeepsTransactionUsable(t *testing.T) {
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 			tx, err := db.Pool().Begin(t.Context())
 			require.NoError(t, err)
-			require.True(t, settle.IsPermanent(q.PublishTx(t.Context(), tx, m)))
-			require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("b")}))
+			require.True(t, settle.IsPermanent(q.In(tx).Publish(t.Context(), m)))
+			require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte("b")}))
 			require.NoError(t, tx.Commit(t.Context()))
 			assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 		})
@@ -383,7 +383,7 @@ func TestOpen_FindsClaimIndexWithoutStatistics(t *testing.T) {
 	}
 }
 
-// A connection limit sets MayPass, and NOLOGIN does not.
+// A connection limit sets Transient, and NOLOGIN does not.
 func TestOpen_ConnectionLimitIsTransient(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
@@ -394,11 +394,11 @@ func TestOpen_ConnectionLimitIsTransient(t *testing.T) {
 	t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP OWNED BY "+role+"; DROP ROLE "+role) })
 	theirs := openURL(t, strings.Replace(h.url, "://settle:settle@", "://"+role+":settle@", 1), Options{})
 	e := sqltest.OpenError(t, theirs.Queue(q.Table()), settle.Registration{})
-	assert.True(t, e.MayPass)
+	assert.True(t, e.Transient)
 	assert.ErrorContains(t, e, "CONNECTION LIMIT")
 	sqltest.Exec(t, &db.db, "ALTER ROLE "+role+" NOLOGIN CONNECTION LIMIT 5")
 	e = sqltest.OpenError(t, theirs.Queue(q.Table()), settle.Registration{})
-	assert.False(t, e.MayPass)
+	assert.False(t, e.Transient)
 }
 
 // Column privileges are enough if they cover all required columns. The error names the missing

@@ -74,11 +74,11 @@ func TestTenantPool_EachCallFindsItsOwnTable(t *testing.T) {
 			require.NoError(t, err)
 			assert.True(t, first, schema)
 			require.NoError(t, box.Record(t.Context(), Tx(tx), m))
-			require.NoError(t, shared.PublishTx(t.Context(), tx, m)) // the transaction selects the tenant
+			require.NoError(t, shared.In(tx).Publish(t.Context(), m)) // the transaction selects the tenant
 			for _, leave := range []string{"CREATE TEMP TABLE jobs (LIKE jobs INCLUDING ALL) ON COMMIT DROP", "DROP TABLE pg_temp.jobs; SET LOCAL search_path = ''"} {
 				_, err = tx.Exec(ctx, leave)
 				require.NoError(t, err)
-				require.NoError(t, shared.PublishTx(ctx, tx, m), leave)
+				require.NoError(t, shared.In(tx).Publish(ctx, m), leave)
 			}
 			return nil
 		}))

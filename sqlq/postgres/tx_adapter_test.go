@@ -107,7 +107,7 @@ func (s savepoint) Rollback(ctx context.Context) error {
 // publishTx publishes in a handler's transaction of either kind.
 func publishTx(ctx context.Context, q *Queue, tx pgx.Tx, m settle.Message) error {
 	if s, ok := tx.(*sqlTxAdapter); ok {
-		return q.PublishSQLTx(ctx, s.tx, m)
+		return q.InSQL(s.tx).Publish(ctx, m)
 	}
-	return q.PublishTx(ctx, tx, m)
+	return q.In(tx).Publish(ctx, m)
 }

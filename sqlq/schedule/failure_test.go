@@ -151,7 +151,7 @@ func TestScheduler_LogsOutageOnce(t *testing.T) {
 		}
 	}), nil))
 	away := errors.New("nobody answers")
-	refused := &settle.ConfigError{Reason: "no right to read it", MayPass: true}
+	refused := &settle.ConfigError{Reason: "no right to read it", Transient: true}
 	answers := []error{away, away, refused, refused, nil}
 	r.clock = func(context.Context) (_ time.Time, err error) {
 		err = answers[0]

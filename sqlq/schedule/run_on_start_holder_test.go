@@ -25,7 +25,7 @@ var (
 // onlyJob returns the job of a queue that has exactly one.
 func onlyJob(t *testing.T, q sqlq.Queue) sqlq.Info {
 	t.Helper()
-	all, _, err := q.List(t.Context(), sqlq.Selection{})
+	all, _, err := q.List(t.Context(), sqlq.ListQuery{})
 	require.NoError(t, err)
 	require.Len(t, all, 1)
 	return all[0]
@@ -171,7 +171,7 @@ func handleUntilDelayed(t *testing.T, q *engine.Queue, handler settle.Handler, o
 	t.Helper()
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) { rt.Handle(q, handler, o) })
 	require.Eventually(t, func() bool {
-		delayed, _, err := q.List(t.Context(), sqlq.Selection{State: sqlq.StateDelayed})
+		delayed, _, err := q.List(t.Context(), sqlq.ListQuery{State: sqlq.StateDelayed})
 		return assert.NoError(t, err) && len(delayed) == 1
 	}, sqltest.Deadline, 5*time.Millisecond)
 	require.NoError(t, stop())

@@ -137,7 +137,7 @@ func (r *runner) run(ctx context.Context) error {
 			if after := readOutage.Ends(); after > 0 {
 				r.Logger.InfoContext(ctx, "schedule: database recovered", "after", after)
 			}
-		case !started && (errors.As(err, &config) && !config.MayPass || time.Since(began) >= r.StartTimeout && !r.outwaits(ctx, err)):
+		case !started && (errors.As(err, &config) && !config.Transient || time.Since(began) >= r.StartTimeout && !r.outwaits(ctx, err)):
 			return err
 		default:
 			switch first := readOutage.Begins(); {

@@ -58,7 +58,7 @@ func (s *Store) Serve(ctx context.Context, report func(error)) error {
 	}
 	w := &storeWorker{Store: s, db: t.DB, logger: logs.For(ctx, nil), retries: make(chan time.Time, 1)}
 	err = w.checkTable(ctx)
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass && ctx.Err() == nil {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient && ctx.Err() == nil {
 		return err
 	}
 	var loops sync.WaitGroup

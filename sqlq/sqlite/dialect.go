@@ -170,12 +170,3 @@ func (dialect) Prepare(ctx context.Context, db engine.Execer, query string, args
 	}
 	return rows.Close()
 }
-
-func (dialect) Purge(l *engine.Layout) string {
-	mine := ""
-	if l.Has(engine.RoleGroup) {
-		mine = " AND " + l.Q(engine.RoleGroup) + " = :group"
-	}
-	return fmt.Sprintf("DELETE FROM %s WHERE %s IN (SELECT %s FROM %s WHERE %s < :now - :before%s LIMIT :limit)",
-		l.Ref(), l.Q(engine.RoleID), l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleProcessedAt), mine)
-}

@@ -74,7 +74,7 @@ func TestPublishTxIsTheCallersTransaction(t *testing.T) {
 
 	tx, err := db.SQL().BeginTx(t.Context(), nil)
 	require.NoError(t, err)
-	require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("undone")}))
+	require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte("undone")}))
 	require.NoError(t, tx.Rollback())
 	sqltest.RequireNoDelivery(t, c, "it was rolled back")
 
@@ -82,7 +82,7 @@ func TestPublishTxIsTheCallersTransaction(t *testing.T) {
 	go func() { got <- sqltest.Receive(t, c, 1) }()
 	tx, err = db.SQL().BeginTx(t.Context(), nil)
 	require.NoError(t, err)
-	require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("done")}))
+	require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte("done")}))
 	require.NoError(t, tx.Commit())
 	q.Wake()
 	assert.Equal(t, "done", string((<-got)[0].Body))
@@ -91,7 +91,7 @@ func TestPublishTxIsTheCallersTransaction(t *testing.T) {
 func TestPublishTxWithoutATransactionSaysSo(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, openFile(t, Options{}), leased(time.Minute))
-	assert.ErrorContains(t, q.PublishTx(t.Context(), nil, settle.Message{}), "the transaction is nil")
+	assert.ErrorContains(t, q.In(nil).Publish(t.Context(), settle.Message{}), "the transaction is nil")
 }
 
 // Messages that need a column that the table lacks fail permanently. The others are stored.
@@ -290,7 +290,7 @@ func TestPublish_NoMessagesOrCancelledContext(t *testing.T) {
 	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
 
-// Publish and PublishTx both call the database's middleware.
+// Publish and In(tx).Publish both call the database's middleware.
 func TestPublishMiddleware(t *testing.T) {
 	t.Parallel()
 	var log publishlog.Log
@@ -301,7 +301,7 @@ func TestPublishMiddleware(t *testing.T) {
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("1")}))
 	tx, err := db.SQL().BeginTx(t.Context(), nil)
 	require.NoError(t, err)
-	require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("2")}))
+	require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{Body: []byte("2")}))
 	require.NoError(t, tx.Commit())
 	place := settle.Place{Broker: "sqlite", Queue: "jobs/emails"}
 	assert.Equal(t, []settle.Place{place, place}, log.Places())

@@ -147,7 +147,7 @@ func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
 }
 
 // A stuck handler blocks the file's other writers for no longer than its lease. The usual cause is
-// calling Publish instead of PublishTx.
+// calling Publish instead of In(tx).Publish.
 func TestAStuckHandlerKeepsOthersWaitingNoLongerThanItsLease(t *testing.T) {
 	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -181,7 +181,7 @@ func TestAStuckHandlerKeepsOthersWaitingNoLongerThanItsLease(t *testing.T) {
 	})
 }
 
-// PublishTx uses only the caller's transaction, so it works on a pool of one connection.
+// In(tx).Publish uses only the caller's transaction, so it works on a pool of one connection.
 func TestPublishTxNeedsNoSecondConnection(t *testing.T) {
 	services.Extended(t)
 	db, q := ledger(t, Options{}, time.Minute)
@@ -195,7 +195,7 @@ func TestPublishTxNeedsNoSecondConnection(t *testing.T) {
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), deadline)
 	defer cancel()
-	require.NoError(t, narrow.Queue(q.Table()).PublishTx(ctx, tx, settle.Message{Body: []byte("x")}))
+	require.NoError(t, narrow.Queue(q.Table()).In(tx).Publish(ctx, settle.Message{Body: []byte("x")}))
 	require.NoError(t, tx.Commit())
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }

@@ -283,7 +283,10 @@ func TestHandleTx_DrainTimeoutRollsBack(t *testing.T) {
 func TestPublishInTheHandlersTransaction(t *testing.T) {
 	t.Parallel()
 	_, q := ledger(t, Options{}, longLease)
-	sqltest.CheckPublishInHandlerTx(t, q.Queue, q.PublishTx, func(h func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) func() error {
+	publish := func(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
+		return q.In(tx).Publish(ctx, msgs...)
+	}
+	sqltest.CheckPublishInHandlerTx(t, q.Queue, publish, func(h func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) func() error {
 		return handleTx(t, q, h, settle.Options{})
 	})
 }

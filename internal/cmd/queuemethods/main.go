@@ -29,8 +29,8 @@ const (
 	output = "queue_methods.go"
 )
 
-// omitted lists the methods that only the runtime and settle's other packages call. Like deprecated
-// methods, they are promoted but not documented.
+// omitted lists the methods that only the runtime and settle's other packages call. They are promoted
+// but not documented.
 var omitted = []string{
 	"Check", "Database", "DeleteTableJobs", "EnqueueIn", "Open", "Place", "PublishIn", "PublisherIn", "ReadsBeside", "Server", "StatesOf", "TableJobs", "Unfinished", "WakeOnCommit",
 }
@@ -148,7 +148,7 @@ func (s source) parse(dir string) error {
 // forwarded reports whether f is a method of Queue that applications call.
 func forwarded(f *ast.FuncDecl) bool {
 	return f.Recv != nil && strings.TrimPrefix(types.ExprString(f.Recv.List[0].Type), "*") == "Queue" &&
-		f.Name.IsExported() && !slices.Contains(omitted, f.Name.Name) && !strings.Contains(f.Doc.Text(), "\nDeprecated:")
+		f.Name.IsExported() && !slices.Contains(omitted, f.Name.Name)
 }
 
 // forward returns the signature and the body of the method that forwards to f. That method needs a

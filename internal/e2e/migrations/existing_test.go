@@ -105,7 +105,7 @@ func TestCombine_RebuildsInvalidIndexesOfAnAddedQueue(t *testing.T) {
 			impatient := newMigrate(t, h.kind, h.withLockTimeout(), all)
 			require.NoError(t, patient.Migrate(uint(previous)))
 			for _, step := range all.After(previous) {
-				if step.Alone {
+				if step.NoTransaction {
 					h.timeOut(impatient)
 					require.NoError(t, patient.Force(previous))
 				}

@@ -83,7 +83,7 @@ func TestSteps_RejectAnApplicationTable(t *testing.T) {
 				if strings.HasSuffix(strings.TrimSuffix(text, ";\n"), "SELECT 1") {
 					continue
 				}
-				if step.Alone && (s.name == "plain up" || s.name == "golang-migrate up") {
+				if step.NoTransaction && (s.name == "plain up" || s.name == "golang-migrate up") {
 					continue // a concurrent index build must be the only statement
 				}
 				var err error

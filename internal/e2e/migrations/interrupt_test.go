@@ -150,7 +150,7 @@ func clearDirty(m *migrate.Migrate, all sqlq.Migrations) error {
 	if at == 0 {
 		return m.Force(-1)
 	}
-	if !all[at].Alone {
+	if !all[at].NoTransaction {
 		return m.Force(all[at-1].Version)
 	}
 	if err := m.Force(int(version)); err != nil {

@@ -159,7 +159,7 @@ func batchKeepsValues(t *testing.T, open func() Client) {
 		assert.Less(t, s.inserts.Load(), int64(len(msgs)/20), name)
 		assertReceipts(t, q, got, msgs, 0, 1, 2, 31, 32, 999, 1000, 1009)
 		var stored []sqlq.Info
-		for selection := (sqlq.Selection{}); len(stored) == 0 || selection.After != ""; {
+		for selection := (sqlq.ListQuery{}); len(stored) == 0 || selection.After != ""; {
 			page, next, err := q.List(t.Context(), selection)
 			require.NoError(t, err)
 			require.NotEmpty(t, page)

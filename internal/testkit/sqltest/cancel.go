@@ -30,7 +30,7 @@ func assertCancelled(t *testing.T, q *engine.Queue, id string, key settle.Unique
 		assert.ErrorIs(t, err, sqlq.ErrNotFound)
 	} else {
 		require.NoError(t, err)
-		assert.Equal(t, sqlq.StateProcessed, m.State)
+		assert.Equal(t, sqlq.StateCompleted, m.State)
 		assert.Equal(t, settle.ErrCancelled.Error(), m.Cause)
 	}
 	assert.ErrorIs(t, q.Cancel(t.Context(), id), sqlq.ErrNotFound, "a second Cancel should not find the message")

@@ -122,7 +122,7 @@ func skipsCompleted(t *testing.T, db *engine.Database, table sqlq.Table) {
 	id := enqueueRow(t, Create(t, db, keeping), settle.Message{Key: "k"})
 	Exec(t, db, "UPDATE jobs SET processed_at = retry_after, attempt = 2")
 	unaware := engine.NewQueue(db, table)
-	assert.Equal(t, sqlq.StateProcessed, getRow(t, unaware, id).State)
+	assert.Equal(t, sqlq.StateCompleted, getRow(t, unaware, id).State)
 	n, err := unaware.Len(t.Context())
 	require.NoError(t, err)
 	assert.Zero(t, n)

@@ -84,7 +84,7 @@ func (s *Shape) gaps() map[settletest.Rule]string {
 	if s.Table.Attempt == "" { // so there is no attempt limit and no dead-lettering
 		leave(noAttempt, settletest.RuleAttempt, settletest.RuleFinal, settletest.RuleCap, settletest.RuleCapOne, settletest.RulePastCap, settletest.RuleCapNowhere,
 			settletest.RuleSeverAttempt, settletest.RuleReleaseFree, settletest.RuleDeadLetter, settletest.RuleDeadLetterHeaders, settletest.RuleBodies, settletest.RuleDelayCap,
-			settletest.RuleRefusedDeadLetter, settletest.RuleCause, settletest.RuleDeadList, settletest.RuleDeadFilter, settletest.RuleDeadSendBack, settletest.RuleDeadAgain,
+			settletest.RuleRefusedDeadLetter, settletest.RuleCause, settletest.RuleDeadList, settletest.RuleDeadFilter, settletest.RuleDeadRedrive, settletest.RuleDeadAgain,
 			settletest.RuleDeadStopped, settletest.RuleDeadRefused, settletest.RuleDepth)
 	}
 	if s.Table.RetryAfter == "" {

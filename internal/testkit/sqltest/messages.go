@@ -31,7 +31,7 @@ func OtherProcess(db *engine.Database) *engine.Database {
 // findByBody returns the listed message that has the given body.
 func findByBody(t testing.TB, q *engine.Queue, body string) sqlq.Info {
 	t.Helper()
-	page, _, err := q.List(t.Context(), sqlq.Selection{})
+	page, _, err := q.List(t.Context(), sqlq.ListQuery{})
 	require.NoError(t, err)
 	for _, m := range page {
 		if string(m.Message.Body) == body {
@@ -100,18 +100,18 @@ func reportsEachState(t *testing.T, db *engine.Database, table sqlq.Table) {
 	publish("later", time.Hour)
 	publish("ready", 0)
 
-	states := map[string]sqlq.State{"dead": sqlq.StateDead, "done": sqlq.StateProcessed, "work": sqlq.StateInWork, "later": sqlq.StateDelayed, "ready": sqlq.StateReady}
+	states := map[string]sqlq.State{"dead": sqlq.StateDead, "done": sqlq.StateCompleted, "work": sqlq.StateInFlight, "later": sqlq.StateDelayed, "ready": sqlq.StateReady}
 	if !Leased(table) {
 		states["work"] = sqlq.StateReady
 	}
 	ids := make(map[string]string)
-	for _, s := range []sqlq.State{sqlq.StateReady, sqlq.StateDelayed, sqlq.StateInWork, sqlq.StateProcessed, sqlq.StateDead} {
-		selection := sqlq.Selection{State: s}
+	for _, s := range []sqlq.State{sqlq.StateReady, sqlq.StateDelayed, sqlq.StateInFlight, sqlq.StateCompleted, sqlq.StateDead} {
+		selection := sqlq.ListQuery{State: s}
 		if s == sqlq.StateDead {
 			selection.DeadLetter = r.DeadLetter
 		}
 		page, next, err := q.List(t.Context(), selection)
-		if s == sqlq.StateInWork && !Leased(table) {
+		if s == sqlq.StateInFlight && !Leased(table) {
 			assert.ErrorContains(t, err, "only a Lease")
 			continue
 		}
@@ -148,7 +148,7 @@ func reportsEachState(t *testing.T, db *engine.Database, table sqlq.Table) {
 		assert.Equal(t, group, m.Group)
 		assert.WithinDuration(t, due, m.Due, time.Minute)
 		assert.Equal(t, body == "done", !m.Processed.IsZero())
-		assert.Equal(t, want == sqlq.StateInWork, !m.Held.IsZero())
+		assert.Equal(t, want == sqlq.StateInFlight, !m.LeasedUntil.IsZero())
 	}
 	m, err := q.GetUnique(t.Context(), "later")
 	require.NoError(t, err)
@@ -224,7 +224,7 @@ func changesInTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 		m, err := q.GetIn(t.Context(), ex, b.ID)
 		require.NoError(t, err)
 		assert.Equal(t, sqlq.StateDelayed, m.State)
-		page, _, err := q.ListIn(t.Context(), ex, sqlq.Selection{})
+		page, _, err := q.ListIn(t.Context(), ex, sqlq.ListQuery{})
 		require.NoError(t, err)
 		assert.Len(t, page, 1)
 	}
@@ -232,7 +232,7 @@ func changesInTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 		both(ex)
 		return undone
 	}), undone)
-	page, _, err := q.List(t.Context(), sqlq.Selection{State: sqlq.StateReady})
+	page, _, err := q.List(t.Context(), sqlq.ListQuery{State: sqlq.StateReady})
 	require.NoError(t, err)
 	assert.Len(t, page, 2, "the rollback should restore both messages")
 	require.NoError(t, db.Transact(t.Context(), db.DB, func(ex engine.Execer) error {
@@ -257,7 +257,7 @@ func listsInPages(t *testing.T, db *engine.Database) {
 	Publish(t, q, make([]string, 250)...)
 	Publish(t, q, "last")
 	for _, newest := range []bool{false, true} {
-		s := sqlq.Selection{Newest: newest}
+		s := sqlq.ListQuery{Newest: newest}
 		calls := 0
 		var all []sqlq.Info
 		for {
@@ -277,7 +277,7 @@ func listsInPages(t *testing.T, db *engine.Database) {
 		last := string(all[251].Message.Body)
 		assert.Equal(t, [2]string{"first", "last"}, map[bool][2]string{false: {first, last}, true: {last, first}}[newest])
 	}
-	for _, bad := range []sqlq.Selection{{Limit: -1}, {Limit: 1001}, {State: sqlq.StateDead}, {State: sqlq.StateReady, DeadLetter: "x"}, {State: sqlq.StateElsewhere}, {After: "x"}} {
+	for _, bad := range []sqlq.ListQuery{{Limit: -1}, {Limit: 1001}, {State: sqlq.StateDead}, {State: sqlq.StateReady, DeadLetter: "x"}, {State: sqlq.StateElsewhere}, {After: "x"}} {
 		_, _, err := q.List(t.Context(), bad)
 		var config *settle.ConfigError
 		assert.ErrorAs(t, err, &config, "%+v", bad)

@@ -180,7 +180,7 @@ func CompareMigrations(t *testing.T, dir string, all sqlq.Migrations) {
 	var plain sqlq.Migrations
 	var resumable strings.Builder
 	for _, m := range all {
-		plain = append(plain, sqlq.Migration{Version: m.Version, Name: m.Name, Up: m.Up, Down: m.Down, Alone: m.Alone})
+		plain = append(plain, sqlq.Migration{Version: m.Version, Name: m.Name, Up: m.Up, Down: m.Down, NoTransaction: m.NoTransaction})
 		file := m.Files(sqlq.Goose)[0]
 		fmt.Fprintf(&resumable, "-- %s\n%s\n", file.Name, file.Text)
 	}

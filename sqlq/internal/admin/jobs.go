@@ -108,7 +108,7 @@ func (j *jobs) statusFields() string {
 // status returns the state of a row with the given next attempt, or "" if it is not one of the jobs.
 func (j *jobs) status(s sqlq.State, attempt int64) sqlq.JobState {
 	switch {
-	case s == sqlq.StateElsewhere, j.dead && s == sqlq.StateProcessed:
+	case s == sqlq.StateElsewhere, j.dead && s == sqlq.StateCompleted:
 		return ""
 	case j.dead:
 		return sqlq.JobDead
@@ -119,9 +119,9 @@ func (j *jobs) status(s sqlq.State, attempt int64) sqlq.JobState {
 // liveStatus is like [jobs.status] for a row of a queue that holds no dead letters.
 func liveStatus(s sqlq.State, attempt int64) sqlq.JobState {
 	switch {
-	case s == sqlq.StateProcessed:
+	case s == sqlq.StateCompleted:
 		return sqlq.JobCompleted
-	case s == sqlq.StateInWork:
+	case s == sqlq.StateInFlight:
 		return sqlq.JobRunning
 	case s == sqlq.StateReady:
 		return sqlq.JobReady

@@ -139,7 +139,7 @@ func (w setWrite) setPriority(ctx context.Context) (int64, error) {
 // cancelAll needs further statements only for a running job with a unique key.
 func (w setWrite) cancelAll(ctx context.Context) (int64, error) {
 	w.setCancelled(w.vs)
-	runs := func(row *candidate) bool { return sqlq.State(row.state) == sqlq.StateInWork }
+	runs := func(row *candidate) bool { return sqlq.State(row.state) == sqlq.StateInFlight }
 	if !isLease(w.q.table.Form) || slices.ContainsFunc(w.rows, runs) {
 		running, err := w.find(ctx, w.set.runningKeys)
 		if err != nil {

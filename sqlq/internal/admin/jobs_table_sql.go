@@ -173,9 +173,9 @@ func (s *tableSQL) inState(state sqlq.JobState) string {
 	case sqlq.JobReady:
 		return has(sqlq.StateReady)
 	case sqlq.JobWaiting:
-		return fmt.Sprintf("%s AND %s <> %d", where, stateCondition(s.flat), sqlq.StateInWork)
+		return fmt.Sprintf("%s AND %s <> %d", where, stateCondition(s.flat), sqlq.StateInFlight)
 	case sqlq.JobRunning:
-		return has(sqlq.StateInWork)
+		return has(sqlq.StateInFlight)
 	case sqlq.JobScheduled:
 		return has(sqlq.StateDelayed) + " AND " + s.firstOrRetry() + " = 1"
 	case sqlq.JobRetrying:

@@ -200,7 +200,7 @@ func (q *Queue) cancel(id string) *alteration {
 func (q *Queue) cancelRow(id string) *alteration {
 	return &alteration{
 		id: id, doing: "cancelling",
-		busy: func(s sqlq.State) bool { return s == sqlq.StateInWork && q.table.FIFO },
+		busy: func(s sqlq.State) bool { return s == sqlq.StateInFlight && q.table.FIFO },
 		make: func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
 			m.setCancelled(vs)
 			if err := m.holdRunningKey(ctx, ex, *vs); err != nil {
@@ -258,7 +258,7 @@ func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs sche
 
 var errExpiresFirst = settle.Permanent(errors.New("the message would expire before it is due"))
 
-func inFlightError(s sqlq.State) bool { return s == sqlq.StateInWork }
+func inFlightError(s sqlq.State) bool { return s == sqlq.StateInFlight }
 
 func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 	return &alteration{

@@ -83,13 +83,13 @@ const (
 )
 
 // ListIn returns a page of messages in the order of their row ids.
-func (q *Queue) ListIn(ctx context.Context, tx driver.Execer, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+func (q *Queue) ListIn(ctx context.Context, tx driver.Execer, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	switch {
 	case s.Limit < 0 || s.Limit > listMost:
 		return nil, "", schema.ConfigError(q.name, "Limit", fmt.Sprintf("%d is not between 1 and %d", s.Limit, listMost), fmt.Sprintf("use a value in that range, or 0 for %d", listLimit))
 	case s.State > sqlq.StateDead:
 		return nil, "", schema.ConfigError(q.name, "State", fmt.Sprintf("messages in state %q do not belong to this queue", s.State), "use another state, or list the queue that has them")
-	case s.State == sqlq.StateInWork && schema.LeaseOf(&q.table) == 0:
+	case s.State == sqlq.StateInFlight && schema.LeaseOf(&q.table) == 0:
 		return nil, "", schema.ConfigError(q.name, "State", "only a Lease records which messages are running", "list StateReady, which includes them")
 	case (s.State == sqlq.StateDead) != (s.DeadLetter != ""):
 		return nil, "", schema.ConfigError(q.name, "DeadLetter", "it must be set exactly when State is StateDead", "set both, or neither")
@@ -212,12 +212,12 @@ func stateExpression(l *schema.Layout, ownGroup bool) string {
 		when = append(when, fmt.Sprintf("WHEN t.%s <> %s THEN %d", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"), sqlq.StateElsewhere))
 	}
 	if column := schema.CompletedColumn(l); column != "" {
-		when = append(when, fmt.Sprintf("WHEN t.%s IS NOT NULL THEN %d", column, sqlq.StateProcessed))
+		when = append(when, fmt.Sprintf("WHEN t.%s IS NOT NULL THEN %d", column, sqlq.StateCompleted))
 	}
 	if schema.CanMark(l) {
 		when = append(when, fmt.Sprintf("WHEN %s THEN %d", waitsInPlace(l), sqlq.StateDelayed))
 	}
-	add(schema.RoleLockedUntil, "> "+schema.DialectOf(l).Now(l.Column(schema.RoleLockedUntil)), sqlq.StateInWork)
+	add(schema.RoleLockedUntil, "> "+schema.DialectOf(l).Now(l.Column(schema.RoleLockedUntil)), sqlq.StateInFlight)
 	add(schema.RoleRetryAfter, "> "+schema.DialectOf(l).Now(l.Column(schema.RoleRetryAfter)), sqlq.StateDelayed)
 	if len(when) == 0 {
 		return fmt.Sprint(uint8(sqlq.StateReady))
@@ -294,7 +294,7 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 	if err := rows.Scan(append(stored.appendDest(scan.Dest, m.l), extra...)...); err != nil {
 		return info, err
 	}
-	if m.dead && info.State < sqlq.StateProcessed {
+	if m.dead && info.State < sqlq.StateCompleted {
 		info.State = sqlq.StateDead
 	}
 	info.ID = schema.IDText(scan.ID)
@@ -307,11 +307,11 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
 	info.Snoozes = scan.SnoozeCount()
 	info.Batch = scan.Batch.String
-	if info.State == sqlq.StateProcessed || processed > 0 {
+	if info.State == sqlq.StateCompleted || processed > 0 {
 		info.Due = schema.DueBeforeCompletion(info.Due)
 	}
-	if info.State == sqlq.StateInWork {
-		info.Held = timeOf(held)
+	if info.State == sqlq.StateInFlight {
+		info.LeasedUntil = timeOf(held)
 	}
 	if info.State == sqlq.StateDelayed && held > scan.Due { // it waits in place
 		info.Due = timeOf(held)
@@ -329,7 +329,7 @@ func timeOf(micros int64) time.Time {
 }
 
 // list returns a page. It scans ids first and then reads the matching messages.
-func (m *messages) list(ctx context.Context, ex driver.Execer, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+func (m *messages) list(ctx context.Context, ex driver.Execer, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	for looked := 0; looked < listLooked && len(page) < s.Limit; looked += listStep {
 		ids, last, err := m.step(ctx, ex, s, s.Limit-len(page))
 		if err != nil {
@@ -353,11 +353,11 @@ func (m *messages) list(ctx context.Context, ex driver.Execer, s sqlq.Selection)
 }
 
 // wanted reports whether a message in state is matches the filter asked.
-func wanted(asked, is sqlq.State) bool { return asked == is || asked == 0 && is <= sqlq.StateProcessed }
+func wanted(asked, is sqlq.State) bool { return asked == is || asked == 0 && is <= sqlq.StateCompleted }
 
 // step scans the next rows and returns up to n ids, and the id to continue after. The latter is
 // empty at the end of the table.
-func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.Selection, n int) (ids []any, last string, err error) {
+func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.ListQuery, n int) (ids []any, last string, err error) {
 	l := m.l
 	id := m.l.Q(schema.RoleID)
 	than := ">"
@@ -389,7 +389,7 @@ func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.Selection,
 		if err = rows.Scan(&key, &state); err != nil {
 			break
 		}
-		if m.dead && state < sqlq.StateProcessed {
+		if m.dead && state < sqlq.StateCompleted {
 			state = sqlq.StateDead
 		}
 		seen++

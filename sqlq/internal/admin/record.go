@@ -24,7 +24,7 @@ func recordFields(l *schema.Layout, preview bool) (fields string) {
 		switch {
 		case !l.Has(r):
 		case preview && r == schema.RoleHistory:
-			fields += fmt.Sprintf(", CASE WHEN %s = %d THEN t.%s END", stateCondition(l), sqlq.StateInWork, l.Q(r))
+			fields += fmt.Sprintf(", CASE WHEN %s = %d THEN t.%s END", stateCondition(l), sqlq.StateInFlight, l.Q(r))
 		case preview && i > 1:
 			fields += ", NULL"
 		default:

@@ -95,7 +95,7 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 		case err == nil:
 			started = true
 			report(nil) // the first purge may take long
-		case errors.As(err, &config) && !config.MayPass && ctx.Err() == nil:
+		case errors.As(err, &config) && !config.Transient && ctx.Err() == nil:
 			return err
 		}
 		if first && r.skipRound(ctx, purges) {

@@ -30,7 +30,7 @@ func (m *messages) unfinished(ctx context.Context, keys []any) (ids []string, er
 	l := m.l
 	d := schema.DialectOf(l)
 	st, err := schema.CompileStatement(d, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND %s < %d",
-		l.Out(schema.RoleID, "t"), l.Ref(), l.Among("t"), stateCondition(l), sqlq.StateProcessed))
+		l.Out(schema.RoleID, "t"), l.Ref(), l.Among("t"), stateCondition(l), sqlq.StateCompleted))
 	if err != nil {
 		return nil, err
 	}

@@ -49,7 +49,7 @@ func (s *consumer) receiveError(ctx context.Context, doing string, began time.Ti
 // limit. It returns nil for other errors.
 func (s *core) transientSetupError(err error) error {
 	var config *settle.ConfigError
-	if errors.As(s.queue.DB.Dialect.Explain(s.source, err), &config) && config.MayPass {
+	if errors.As(s.queue.DB.Dialect.Explain(s.source, err), &config) && config.Transient {
 		return config
 	}
 	return nil

@@ -65,7 +65,7 @@ func (s *settler) readColumns(ctx context.Context, jobs []job) {
 		}
 	}
 	var config *settle.ConfigError
-	if errors.As(err, &config) && !config.MayPass { // for example, the dead-letter table lacks a column
+	if errors.As(err, &config) && !config.Transient { // for example, the dead-letter table lacks a column
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: err})
 	}
 	m.last = time.Now()

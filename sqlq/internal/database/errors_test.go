@@ -41,8 +41,7 @@ func describe(db *engine.Database, err error) string {
 	holds["rejects-row"] = db.Refuses(err)
 	holds["unavailable"] = db.Unavailable(err)
 	holds["uncertain"] = engine.IsUnsure(err)
-	//lint:ignore SA1019 the deprecated predicate must keep its results
-	holds["undone"] = engine.Undone(db, err)
+	holds["undone"] = database.Classify(db, err).Undone()
 	maps.DeleteFunc(holds, func(_ string, value bool) bool { return !value })
 	kinds := map[engine.Answer]string{engine.Away: "Away", engine.Refused: "Refused", engine.SetUp: "SetUp"}
 	return fmt.Sprintf("%s %v %q", kinds[kind], slices.Sorted(maps.Keys(holds)), reason)

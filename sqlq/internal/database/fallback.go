@@ -72,14 +72,9 @@ func GroupOf(err error) *fallback.Group {
 // database, before the database is blamed.
 const MaxAlike = 32
 
-// Apart runs an operation on n rows. If the database rejects it, Apart bisects the rows until only
+// Apart runs the operation on n rows. If the database rejects it, Apart bisects the rows until only
 // the rejected ones fail. try must apply the operation to all rows in [from, to) or to none. Apart
 // returns the result for each row. If every part succeeds, it logs the first error.
-func (db *Database) Apart(n int, try func(from, to int) error) []error {
-	return Operation{DB: db, Name: "custom"}.Apart(n, try)
-}
-
-// Apart is [Database.Apart] for a named operation.
 func (op Operation) Apart(n int, try func(from, to int) error) (errs []error) {
 	err := try(0, n)
 	if err == nil {

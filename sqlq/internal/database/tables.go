@@ -21,11 +21,6 @@ func (db *Database) Layout(ctx context.Context, ex driver.Execer, t sqlq.Table, 
 	return schema.LoadLayout(ctx, ex, db.Dialect, schema.NewTable(t, "", db.catalog()), source)
 }
 
-// Locate does nothing.
-//
-// Deprecated: [Database.Layout] binds the table to its schema.
-func (db *Database) Locate(context.Context, *schema.Layout) error { return nil }
-
 // BindTable returns t as a table of this database.
 func BindTable(db *Database, t sqlq.Table) schema.Table {
 	return schema.NewTable(t, db.Home, db.catalog())

@@ -29,10 +29,10 @@ func (c Class) mayPass(plausible func() bool) bool {
 	config, explained := errors.AsType[*settle.ConfigError](c.dialect.Explain("", c.err))
 	switch {
 	case explained && config.Err == nil:
-		return config.MayPass
+		return config.Transient
 	case !plausible():
 		return false
-	case explained && config.MayPass:
+	case explained && config.Transient:
 		return true
 	}
 	return c.Kind == schema.Away

@@ -300,7 +300,7 @@ func TestPooler_ClientLimitIsAConnectionLimit(t *testing.T) {
 	p.RejectLogins("XX000", "(EMAXCONNSESSION) max clients reached in session mode")
 	config, ok := errors.AsType[*settle.ConfigError](open())
 	require.True(t, ok)
-	assert.True(t, config.MayPass)
+	assert.True(t, config.Transient)
 	assert.Contains(t, config.Fix, "pooler's pool size")
 }
 

@@ -38,7 +38,7 @@ func (q *failingOnce) Get(ctx context.Context, _ string) (sqlq.Info, error) {
 		q.fail = nil
 		return sqlq.Info{}, fail(ctx)
 	}
-	return sqlq.Info{State: sqlq.StateProcessed, Final: sqlq.FinalSucceeded, Result: []byte("1")}, nil
+	return sqlq.Info{State: sqlq.StateCompleted, Final: sqlq.FinalSucceeded, Result: []byte("1")}, nil
 }
 
 // waitAfter returns the error of a job.Wait whose first read calls fail. It is nil if Wait retried.

@@ -138,7 +138,7 @@ func (m *tableMigration) run(ctx context.Context) error {
 		return err
 	}
 	for _, i := range indexes {
-		if err := m.apply(ctx, "building index "+i.Name, i.Alone, i.Changes); err != nil {
+		if err := m.apply(ctx, "building index "+i.Name, i.NoTransaction, i.Changes); err != nil {
 			return err
 		}
 	}
@@ -206,7 +206,7 @@ func (m *tableMigration) read(ctx context.Context, queries func() error) error {
 	for try := 1; ; try++ {
 		err := m.retry(ctx, queries)
 		config, ok := errors.AsType[*settle.ConfigError](err)
-		partial := ok && config.MayPass && config.Err == nil
+		partial := ok && config.Transient && config.Err == nil
 		again := partial || dberr.Classify(m.db.Dialect, err).Waited
 		if !again || try == maxReads || !ctxtime.Sleep(ctx, retryPauses.Delay(try)) {
 			return err

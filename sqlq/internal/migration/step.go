@@ -47,9 +47,9 @@ type Change struct {
 
 // Step is a numbered group of changes to one table.
 type Step struct {
-	Version int
-	Name    string
-	Alone   bool
+	Version       int
+	Name          string
+	NoTransaction bool
 	// Table is the table's canonical name.
 	Table   string
 	Changes []Change
@@ -75,7 +75,7 @@ type Step struct {
 // Plain returns the released SQL of the step.
 func (s *Step) Plain() Script {
 	script := s.join(func(c Change) Script { return c.Plain })
-	if s.Alone { // golang-migrate would run two statements in a transaction
+	if s.NoTransaction { // golang-migrate would run two statements in a transaction
 		script.Up = s.Unguarded(script.Up)
 	}
 	return script

@@ -78,9 +78,6 @@ type Dialect interface {
 	Keyless(ctx context.Context, db driver.Execer, l *Layout) (reason string, err error)
 	// Expire returns a statement that deletes up to :limit expired rows of :hold_group.
 	Expire(l *Layout) string
-	// Purge returns a statement that deletes up to :limit rows processed more than :before
-	// microseconds ago. The engine no longer uses it.
-	Purge(l *Layout) string
 
 	// Found returns the columns of a table, or none if it does not exist.
 	Found(ctx context.Context, db driver.Execer, schema, table string) ([]Column, error)

@@ -246,8 +246,8 @@ func (g *Target) finalIndex(ctx context.Context, d Migrator, ex driver.Execer, i
 
 // IndexBuild is an index that a table lacks.
 type IndexBuild struct {
-	Name  string
-	Alone bool // it cannot be built in a transaction
+	Name          string
+	NoTransaction bool // it cannot be built in a transaction
 
 	table *Table
 	index *Index
@@ -270,7 +270,7 @@ func (g *Target) MissingIndexes(ctx context.Context, d Migrator, db driver.DB) (
 			return nil, err
 		}
 		if build != "" {
-			all = append(all, IndexBuild{Name: g.Table.Name + "_" + i.Suffix, Alone: alone, table: &g.Table, index: i, build: build})
+			all = append(all, IndexBuild{Name: g.Table.Name + "_" + i.Suffix, NoTransaction: alone, table: &g.Table, index: i, build: build})
 		}
 	}
 	return all, nil

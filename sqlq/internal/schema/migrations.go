@@ -89,14 +89,6 @@ func (t *Table) First(d Dialect, version int, before ...Role) sqlq.Migration {
 	return p.migrations()[0]
 }
 
-// Addition returns the migration that adds a role's column, followed by one for each index that the
-// column needs. It returns nil if the table has no column for the role.
-func (t *Table) Addition(d Dialect, version int, r Role) sqlq.Migrations {
-	p := newPlan(t, d, r)
-	p.addColumns(version, r)
-	return p.migrations()
-}
-
 // allIndexes returns the indexes that CreateTable creates.
 func (t *Table) allIndexes() []Index {
 	all := t.Indexes()

@@ -17,7 +17,7 @@ type plan struct {
 
 	firstColumns []string // of the first step; they identify the table as settle's
 	objects      []string // what the steps so far have created
-	unverified   []*Index // built by the Alone steps at the end of steps
+	unverified   []*Index // built by the NoTransaction steps at the end of steps
 }
 
 // newPlan returns a plan that starts from t without the columns of the roles in later.
@@ -70,12 +70,12 @@ func (p *plan) canonicalName() string {
 
 func (p *plan) quotedTable() string { return QuotedName(p.dialect, p.table.Schema, p.table.Name) }
 
-// add appends a step. The first step after an Alone step verifies the index of that step.
+// add appends a step. The first step after a NoTransaction step verifies the index of that step.
 func (p *plan) add(s migration.Step) {
 	for _, c := range s.Changes {
 		p.objects = append(p.objects, c.Object)
 	}
-	if repairer, ok := p.dialect.(IndexRepairer); ok && !s.Alone && len(p.unverified) > 0 {
+	if repairer, ok := p.dialect.(IndexRepairer); ok && !s.NoTransaction && len(p.unverified) > 0 {
 		var check migration.Change
 		for n, i := range p.unverified {
 			check.Resumable.Up = append(check.Resumable.Up, repairer.VerifyIndex(p.table, i))
@@ -90,7 +90,7 @@ func (p *plan) add(s migration.Step) {
 // indexStep returns the step that builds one index.
 func (p *plan) indexStep(version int, what string, c indexChange) migration.Step {
 	s := p.step(version, what+"_index", c.Change)
-	s.Alone = c.alone
+	s.NoTransaction = c.alone
 	if repairer, ok := p.dialect.(IndexRepairer); ok && c.alone {
 		s.Verify = repairer.VerifyIndex(p.table, c.index)
 	}
