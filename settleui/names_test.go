@@ -2,6 +2,7 @@ package settleui_test
 
 import (
 	"context"
+	"crypto/rand"
 	"net/http"
 	"strings"
 	"testing"
@@ -65,7 +66,7 @@ func TestAddress_IdentifiesTheSchema(t *testing.T) {
 		for range 2 {
 			table := sqlq.Standard("jobs", "emails")
 			box := outbox.Standard("outbox")
-			table.Schema = "ui_" + strings.ToLower(strings.ReplaceAll(engine.NewID(), "-", ""))
+			table.Schema = "ui_" + strings.ToLower(rand.Text())
 			box.Schema = table.Schema
 			_, err := db.Database().DB.Exec(t.Context(), "CREATE SCHEMA "+table.Schema)
 			require.NoError(t, err)

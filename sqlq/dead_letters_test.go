@@ -17,13 +17,14 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // backdate sets a time column of every row to three hours ago.
 func backdate(t *testing.T, db *engine.Database, table, column string) {
 	t.Helper()
-	text, args, err := engine.Bind(db.Dialect, fmt.Sprintf("UPDATE %s SET %s = %s", table, column, db.Dialect.Later(engine.Column{Digits: 6}, "-10800000000")),
-		engine.Args{"now": time.Now().UnixMicro()})
+	text, args, err := schema.Bind(db.Dialect, fmt.Sprintf("UPDATE %s SET %s = %s", table, column, db.Dialect.Later(schema.Column{Digits: 6}, "-10800000000")),
+		schema.Args{"now": time.Now().UnixMicro()})
 	require.NoError(t, err)
 	sqltest.Exec(t, db, text, args...)
 }

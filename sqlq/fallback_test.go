@@ -104,7 +104,7 @@ func TestFailOnFallback_FailsForABugButNotForALockWait(t *testing.T) {
 			})
 			return log.text
 		}
-		assert.Empty(t, failuresAfter("lock wait", engine.ErrWaited))
+		assert.Empty(t, failuresAfter("lock wait", database.ErrWaited))
 		assert.Contains(t, failuresAfter("bug", invalidStatement(t, db)), "no_such_column")
 	})
 }

@@ -18,6 +18,8 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // appDB is an app.DB that counts its calls.
@@ -32,11 +34,11 @@ func (m *appDB) Queue(t sqlq.Table) *engine.Queue { return engine.NewQueue(m.db,
 
 func newAppDB(db *engine.Database) *appDB {
 	m := new(appDB)
-	shared := new(engine.Shared)
+	shared := new(database.Shared)
 	m.db = &engine.Database{
 		Dialect: db.Dialect, Home: db.Home, Poll: 500 * time.Millisecond,
 		DB: distantDB{db.DB, &m.calls}, Durable: distantDB{db.Durable, &m.calls},
-		Shared: func(context.Context) (*engine.Shared, error) { return shared, nil },
+		Shared: func(context.Context) (*database.Shared, error) { return shared, nil },
 	}
 	return m
 }
@@ -142,7 +144,7 @@ func TestIdleRetention_CostsOneQueryPerAge(t *testing.T) {
 		assert.Greater(t, round(), 2, "the first dead letters cause a full round")
 		assert.Equal(t, 2, round())
 
-		cutoff := db.Dialect.Later(engine.Column{Type: "timestamp with time zone", Digits: 6}, fmt.Sprint(-time.Hour.Microseconds()))
+		cutoff := db.Dialect.Later(schema.Column{Type: "timestamp with time zone", Digits: 6}, fmt.Sprint(-time.Hour.Microseconds()))
 		for priority, left := range []int{1, 0} {
 			sqltest.Exec(t, db, fmt.Sprintf("UPDATE jobs SET cause = 'failed', final_state = 'dead', retry_after = %s WHERE priority = %d", cutoff, priority))
 			round()

@@ -20,6 +20,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // These tests use real servers and a fake clock, which stands still during a query. The speed of the
@@ -57,13 +58,13 @@ func (d distantDB) Conn(ctx context.Context) (engine.Conn, error) {
 	return d.DB.Conn(ctx)
 }
 
-// deployment is several processes that consume the same queues. It is also their engine.Bell.
+// deployment is several processes that consume the same queues. It is also their database.Bell.
 type deployment struct {
 	t      *testing.T
 	db     *engine.Database
 	notify bool
 	calls  atomic.Int64
-	shared []*engine.Shared
+	shared []*database.Shared
 	queues [][]*engine.Queue // by process
 	stops  []func() error
 
@@ -98,7 +99,7 @@ func deploy(t *testing.T, kind string, processes, queues int) *deployment {
 	d := &deployment{t: t, db: open(t, kind), notify: kind == sqltest.Postgres}
 	sqltest.Create(t, d.db, sqlq.Jobs("jobs", "q0"))
 	for range processes {
-		d.shared = append(d.shared, new(engine.Shared))
+		d.shared = append(d.shared, new(database.Shared))
 	}
 	for p, shared := range d.shared {
 		if d.notify {
@@ -107,7 +108,7 @@ func deploy(t *testing.T, kind string, processes, queues int) *deployment {
 		db := &engine.Database{
 			Dialect: d.db.Dialect, Home: d.db.Home, Poll: 500 * time.Millisecond,
 			DB: distantDB{pollCounter{d.db.DB, &d.polls}, &d.calls}, Durable: distantDB{d.db.Durable, &d.calls},
-			Shared: func(context.Context) (*engine.Shared, error) { return shared, nil },
+			Shared: func(context.Context) (*database.Shared, error) { return shared, nil },
 		}
 		d.queues = append(d.queues, nil)
 		d.stops = append(d.stops, sqltest.Serve(t, func(rt *settle.Runtime) {
@@ -152,10 +153,10 @@ func (d *deployment) handler(process int) settle.Handler {
 
 // producer returns the first queue of a process without consumers.
 func (d *deployment) producer() *engine.Queue {
-	shared := &engine.Shared{Bell: d}
+	shared := &database.Shared{Bell: d}
 	return engine.NewQueue(&engine.Database{
 		Dialect: d.db.Dialect, Home: d.db.Home, DB: d.db.DB, Durable: d.db.Durable,
-		Shared: func(context.Context) (*engine.Shared, error) { return shared, nil },
+		Shared: func(context.Context) (*database.Shared, error) { return shared, nil },
 	}, d.queues[0][0].Table())
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -87,11 +88,11 @@ func openWithForeignKeys(t *testing.T, kind string) *engine.Database {
 // newSite migrates the database. The app gets no listener, whose connection would stop the fake clock.
 func newSite(t *testing.T, admin, db *engine.Database) *site {
 	s := &site{t: t, admin: admin}
-	shared := new(engine.Shared)
+	shared := new(database.Shared)
 	s.db = &engine.Database{
 		Dialect: db.Dialect, Home: db.Home, OneWriter: db.OneWriter, Poll: 500 * time.Millisecond, Logger: sqltest.Quiet,
 		DB: faultyDB{db.DB, s}, Durable: faultyDB{db.Durable, s},
-		Shared: func(context.Context) (*engine.Shared, error) { return shared, nil },
+		Shared: func(context.Context) (*database.Shared, error) { return shared, nil },
 	}
 	admin.Logger = sqltest.Quiet
 	require.NoError(t, admin.Migrate(t.Context(), s.newApp(app.Config{}).Migrations()...))

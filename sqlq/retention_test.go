@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // runRetention runs rounds of retention with an age of a day, and calls after at the end of each.
@@ -39,10 +40,10 @@ func runRetention(t *testing.T, q *engine.Queue, rounds int, after func(round in
 
 // ageJobs moves the times of all jobs to distinct seconds three days ago.
 func ageJobs(t *testing.T, db *engine.Database) {
-	old := db.Dialect.Later(engine.Column{Type: "timestamp with time zone", Digits: 6}, "(id * 1000000 + :ago)")
+	old := db.Dialect.Later(schema.Column{Type: "timestamp with time zone", Digits: 6}, "(id * 1000000 + :ago)")
 	for _, column := range []string{"retry_after", "processed_at"} {
 		text := fmt.Sprintf("UPDATE jobs SET %s = %s WHERE %[1]s IS NOT NULL", column, old)
-		text, args, err := engine.Bind(db.Dialect, text, engine.Args{"now": time.Now().UnixMicro(), "ago": -(72 * time.Hour).Microseconds()})
+		text, args, err := schema.Bind(db.Dialect, text, schema.Args{"now": time.Now().UnixMicro(), "ago": -(72 * time.Hour).Microseconds()})
 		require.NoError(t, err)
 		sqltest.Exec(t, db, text, args...)
 	}

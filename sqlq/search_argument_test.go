@@ -19,6 +19,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -51,7 +52,7 @@ func TestJobs_NarrowedArgumentEqualsPlainScan(t *testing.T) {
 		for i, as := range payloadTypes[db.Dialect.Name()] {
 			t.Run("payload "+as, func(t *testing.T) {
 				table := sqlq.Jobs(fmt.Sprint("jobs", i), "a")
-				for _, text := range db.Dialect.Create(&engine.Table{Table: table}) {
+				for _, text := range db.Dialect.Create(&schema.Table{Table: table}) {
 					if as != "" {
 						text = regexp.MustCompile("(?m)^( +.payload.) .*,$").ReplaceAllString(text, "$1 "+as+",")
 					}

@@ -20,6 +20,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // searchedTable is a job table with other types for the key and the headers.
@@ -74,7 +75,7 @@ var malformedHeaders = []string{``, `{"TYPE":"rare"`, `{"TYPE":"rare"} x`, `rare
 
 // create creates and fills the table. It returns the number of the queue's jobs in each state.
 func (s searchedTable) create(t *testing.T, db *engine.Database, table sqlq.Table, seed uint64) map[sqlq.JobState]int {
-	for _, text := range db.Dialect.Create(&engine.Table{Table: table}) {
+	for _, text := range db.Dialect.Create(&schema.Table{Table: table}) {
 		for column, as := range map[string]string{table.Key: s.key, table.Headers: s.headers} {
 			if as != "" {
 				text = regexp.MustCompile("(?m)^( +."+column+".) .*,$").ReplaceAllString(text, "$1 "+as+",")
@@ -96,8 +97,8 @@ func (s searchedTable) create(t *testing.T, db *engine.Database, table sqlq.Tabl
 		var args []any
 		param := func(column string, value any) string {
 			args = append(args, value)
-			c := columns[slices.IndexFunc(columns, func(c engine.Column) bool { return c.Name == column })]
-			return db.Dialect.In(engine.RoleKey, c, db.Dialect.Placeholder(len(args)))
+			c := columns[slices.IndexFunc(columns, func(c schema.Column) bool { return c.Name == column })]
+			return db.Dialect.In(schema.RoleKey, c, db.Dialect.Placeholder(len(args)))
 		}
 		for i := range 250 {
 			states := []sqlq.JobState{sqlq.JobReady, sqlq.JobCompleted}

@@ -14,12 +14,13 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // rejectionLog keeps the last transaction that the database rejected for a reason other than a timeout.
 type rejectionLog struct {
 	engine.DB
-	server engine.Server
+	server schema.Server
 	last   atomic.Pointer[string]
 }
 
@@ -34,7 +35,7 @@ func (l *rejectionLog) Batch(ctx context.Context, steps []engine.Step) error {
 // A consumer hides an invalid statement for several rows, because it then settles them one by one.
 func TestSettle_ServerAcceptsEachVerdictForSeveralJobs(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		server, ok := db.Dialect.(engine.Server)
+		server, ok := db.Dialect.(schema.Server)
 		if !ok {
 			t.Skip("rows are always settled one by one")
 		}

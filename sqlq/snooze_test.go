@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -47,7 +48,7 @@ func receiveAll(t *testing.T, c settle.Consumer, n int) (all []*settle.Delivery)
 
 // formsOf returns the claim forms of a database. Lock names contain name, because tests share them.
 func formsOf(dialect, name string) map[string]sqlq.Form {
-	forms := map[string]sqlq.Form{"lease": sqlq.Lease{}, "advisory": sqlq.AdvisoryLock{Key: name + engine.NewID() + "-{id}"}}
+	forms := map[string]sqlq.Form{"lease": sqlq.Lease{}, "advisory": sqlq.AdvisoryLock{Key: name + schema.NewID() + "-{id}"}}
 	if dialect != "sqlite" {
 		forms["row_lock"] = sqlq.RowLock{}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // customClaim returns a standard table whose Statements.Claim returns n columns, the way a user
@@ -40,7 +41,7 @@ func customClaimEnding(t *testing.T, db *engine.Database, n int, tenth string) s
 		return table
 	}
 	table.Statements.Claim = fmt.Sprintf("UPDATE jobs SET attempt = attempt + 1, locked_until = %s "+
-		"WHERE id IN (SELECT id FROM jobs WHERE locked_until IS NULL ORDER BY id LIMIT :limit) RETURNING %s", db.Dialect.Later(engine.Column{Digits: 6}, ":lease"), columns)
+		"WHERE id IN (SELECT id FROM jobs WHERE locked_until IS NULL ORDER BY id LIMIT :limit) RETURNING %s", db.Dialect.Later(schema.Column{Digits: 6}, ":lease"), columns)
 	return table
 }
 

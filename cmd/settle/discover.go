@@ -137,13 +137,15 @@ func (t *sqlBackend) isFIFO(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	return slices.ContainsFunc(l.Indexes(), func(i engine.Index) bool {
+	for _, i := range l.Indexes() {
 		if i.Suffix != "held" {
-			return false
+			continue
 		}
-		there, _, err := t.db.Dialect.Indexed(ctx, t.db.DB, l, &i)
-		return there && err == nil
-	})
+		if there, _, err := t.db.Dialect.Indexed(ctx, t.db.DB, l, &i); there && err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // withDeadTable is a queue table that has a dead-letter table.

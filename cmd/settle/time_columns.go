@@ -71,13 +71,15 @@ func (t *sqlBackend) isIndexedAs(ctx context.Context, column string, r timeRole)
 	if err != nil {
 		return false
 	}
-	return slices.ContainsFunc(l.Indexes(), func(i engine.Index) bool {
+	for _, i := range l.Indexes() {
 		if !slices.Contains(i.Columns, r.role) {
-			return false
+			continue
 		}
-		there, _, err := t.db.Dialect.Indexed(ctx, t.db.DB, l, &i)
-		return there && err == nil
-	})
+		if there, _, err := t.db.Dialect.Indexed(ctx, t.db.DB, l, &i); there && err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // mayHaveValues returns false if the column is NULL in every row.

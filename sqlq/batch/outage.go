@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -74,7 +75,7 @@ func (b *Batch) commitOnce(ctx context.Context, doing, key string, work func(con
 		if done, err := committed(ctx, s); done || err != nil {
 			return err
 		}
-		unsure = unsure || engine.IsUnsure(failed)
+		unsure = unsure || driver.IsUnsure(failed)
 		return failed
 	})
 	if err != nil && unsure {

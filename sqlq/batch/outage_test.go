@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/faults"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // inHandler calls work with the context of a handler, on the test's goroutine.
@@ -119,7 +120,7 @@ func (tx lossyTx) Commit(ctx context.Context, last, after []engine.Step) error {
 	default:
 		_ = tx.Rollback(ctx)
 	}
-	return engine.Unsure(io.ErrUnexpectedEOF)
+	return driver.Unsure(io.ErrUnexpectedEOF)
 }
 
 func TestBatch_LostCommitReplyAddsNothingTwice(t *testing.T) {

@@ -23,6 +23,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/inbox"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -33,7 +34,7 @@ type txHandler func(context.Context, engine.Execer, *settle.Delivery) settle.Out
 // handleTx registers h with the HandleTx of the fleet's database.
 func (f *fleet) handleTx(table sqlq.Table, h txHandler, o settle.Options) func(*settle.Runtime) *settle.Subscription {
 	withSQL := func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-		return h(ctx, engine.SQLTx(tx), d)
+		return h(ctx, driver.SQLTx(tx), d)
 	}
 	return func(rt *settle.Runtime) *settle.Subscription {
 		switch db := f.open(f.url).(type) {

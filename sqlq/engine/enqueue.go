@@ -38,7 +38,7 @@ type returning struct {
 	once  *uniqueInserts
 }
 
-func newReturning(l *Layout) (all *returning, err error) {
+func newReturning(l *schema.Layout) (all *returning, err error) {
 	d, ok := schema.DialectOf(l).(schema.IDReturner)
 	if !ok {
 		return nil, settle.Permanent(fmt.Errorf("%s cannot return row ids; use Publish: %w", schema.DialectOf(l).Name(), errors.ErrUnsupported))
@@ -64,18 +64,18 @@ type wantedIDs struct {
 }
 
 // hidesIDs reports whether the database generates ids that it cannot report.
-func hidesIDs(l *Layout) bool {
-	c := l.Column(RoleID)
+func hidesIDs(l *schema.Layout) bool {
+	c := l.Column(schema.RoleID)
 	d, ok := schema.DialectOf(l).(schema.IDReturner)
 	return ok && !c.ReadOnly && c.Kind != KindInteger && !d.ReturnsID(c)
 }
 
 // identifyRow gives a row an id if the database would hide it.
-func identifyRow(l *Layout, v *schema.Values) {
+func identifyRow(l *schema.Layout, v *schema.Values) {
 	if v.ID != nil || !hidesIDs(l) {
 		return
 	}
-	if id, err := l.Column(RoleID).NewID(); err == nil && l.Misfit(RoleID, id) == nil {
+	if id, err := l.Column(schema.RoleID).NewID(); err == nil && l.Misfit(schema.RoleID, id) == nil {
 		v.ID = id
 	}
 }
@@ -84,7 +84,7 @@ func identifyRow(l *Layout, v *schema.Values) {
 func (o *outgoing) returned(in *inserts, steps []Step) []Step {
 	all, _ := in.returning() // insert has checked the error
 	texts := all.plain[index(o.ID != nil)][index(o.Expires != nil)]
-	o.found = OnceDone
+	o.found = schema.OnceDone
 	o.rowID = nil
 	d, replies := schema.DialectOf(in.layout).(schema.IDReplier)
 	switch {
@@ -95,7 +95,7 @@ func (o *outgoing) returned(in *inserts, steps []Step) []Step {
 		texts = all.once.of(o)
 		o.found = schema.OnceUnseen
 	case in.lacks:
-		o.found = OnceKeptOut
+		o.found = schema.OnceKeptOut
 	}
 	for _, st := range texts {
 		steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: o.readID})
@@ -125,11 +125,11 @@ func (o *outgoing) acknowledge() {
 	if o.receipt == nil {
 		return
 	}
-	*o.receipt = sqlq.Receipt{Duplicate: o.found == OnceThere}
+	*o.receipt = sqlq.Receipt{Duplicate: o.found == schema.OnceThere}
 	switch {
 	case o.rowID != nil: // a trigger may have replaced o.ID
 		o.receipt.ID = schema.IDText(o.rowID)
-	case o.found == OnceDone && o.ID != nil:
+	case o.found == schema.OnceDone && o.ID != nil:
 		o.receipt.ID = schema.IDText(o.ID)
 	}
 }

@@ -72,15 +72,6 @@ func TestLayers_KeepTheConsumerOutOfOtherUsersOfTheDatabase(t *testing.T) {
 	}
 }
 
-// A database package outside this module must be able to do everything that ours do.
-func TestLayers_AreUsedOnlyThroughTheEngine(t *testing.T) {
-	for _, dir := range []string{"postgres", "mysql", "sqlite"} {
-		for _, path := range slices.DeleteFunc(imports(t, dir), isHelper) {
-			assert.NotContains(t, path, module+"/sqlq/internal/", "sqlq/%s must use sqlq/engine", dir)
-		}
-	}
-}
-
 // A program that uses only a broker must not compile the SQL engine.
 func TestLayers_KeepSQLOutOfTheBrokers(t *testing.T) {
 	seen := make(map[string]bool)

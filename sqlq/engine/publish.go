@@ -77,7 +77,7 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 				return fmt.Errorf("%s: publishing: %w", q.name, err)
 			}
 			for i := 0; batch != nil && i < len(there); i++ {
-				if o := &there[i]; o.found == OnceDone || o.written > 0 {
+				if o := &there[i]; o.found == schema.OnceDone || o.written > 0 {
 					batch.Added[o.Group]++
 				}
 			}

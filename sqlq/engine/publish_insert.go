@@ -41,7 +41,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 				})
 			})
 		})
-		bad, _ := errors.AsType[*StepError](err)
+		bad, _ := errors.AsType[*driver.StepError](err)
 		noRow := bad == nil || bad.Index >= len(of) // the error names no row, as when the commit fails
 		switch {
 		case err == nil:
@@ -63,7 +63,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		case noRow && !driver.IsUnsure(err) && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
 			return q.commitHalves(ctx, in, todo, err)
 		case noRow || driver.IsUnsure(err) || !q.db.Refuses(err):
-			if class := database.Classify(q.db, err); class.Kind == SetUp && class.Reason != "" {
+			if class := database.Classify(q.db, err); class.Kind == schema.SetUp && class.Reason != "" {
 				q.forget() // the table may have changed
 			}
 			for i := range todo { // excludes rows that an earlier pass committed
@@ -131,10 +131,10 @@ func (q *Queue) reject(ctx context.Context, ex Execer, in *inserts, o *outgoing,
 }
 
 // has reports whether the message's group has a row with its ID.
-func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *schema.Values) bool {
-	text := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE t.%s = %s", l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))
-	if l.Has(RoleGroup) {
-		text += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
+func (q *Queue) has(ctx context.Context, ex Execer, l *schema.Layout, v *schema.Values) bool {
+	text := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE t.%s = %s", l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
+	if l.Has(schema.RoleGroup) {
+		text += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
 	}
 	st, err := schema.CompileStatement(schema.DialectOf(l), text)
 	if err != nil {
@@ -225,7 +225,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 		return failed
 	}
 	errs := make([]error, len(rows))
-	if in.fragility == Sturdy { // single statements need no savepoint
+	if in.fragility == schema.Sturdy { // single statements need no savepoint
 		for i := 0; i < len(rows); {
 			n := in.nextSet(rows[i:])
 			if errs[i] = insert(i, i+n); errs[i] != nil && n > 1 {
@@ -263,7 +263,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 // risky reports whether a row may be rejected for its values, or needs several statements.
 func (in *inserts) risky(o outgoing) bool {
 	key, _ := o.Key.(string)
-	return o.Unique != nil || in.fragility != Sturdy && (o.named || len(o.Group)+len(key) > longTexts)
+	return o.Unique != nil || in.fragility != schema.Sturdy && (o.named || len(o.Group)+len(key) > longTexts)
 }
 
 // longTexts is the total size of text, in bytes, that fits into any index entry.
@@ -294,7 +294,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		o := &rows[i]
 		o.runs++
 		switch {
-		case o.found == OnceDone:
+		case o.found == schema.OnceDone:
 			o.acknowledge()
 		case o.found == schema.SetSkipped: // the table has a new trigger or rule
 			q.forget()
@@ -303,17 +303,17 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		case o.found == schema.SetPartial:
 			q.forget()
 			o.fail(fmt.Errorf("%s: publishing: %w", q.name, schema.ErrSetPartial))
-		case o.found == OnceExpired && o.runs < schema.MaxOnce:
+		case o.found == schema.OnceExpired && o.runs < schema.MaxOnce:
 			again = append(again, *o)
-		case o.found == OnceExpired: // a trigger or a policy may have discarded the update
+		case o.found == schema.OnceExpired: // a trigger or a policy may have discarded the update
 			o.fail(fmt.Errorf("%s: key %q cannot be taken from its expired message; allow updates of the Unique column", q.name, o.Unique.Key))
-		case o.found == OnceTaken:
+		case o.found == schema.OnceTaken:
 			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
-		case o.found == OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update
+		case o.found == schema.OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update
 			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
-		case o.found == OnceThere || !in.lacks || in.uncounted || o.written > 0 && !o.unsure:
+		case o.found == schema.OnceThere || !in.lacks || in.uncounted || o.written > 0 && !o.unsure:
 			if o.Unique == nil {
-				o.found = OnceDone
+				o.found = schema.OnceDone
 			}
 			o.acknowledge()
 			if o.Unique != nil && !o.Unique.Replace {
@@ -342,7 +342,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 
 // warnIfReroutes reports whether a trigger or rule may store new rows elsewhere, and logs that once. It
 // returns false after an error, so that no message counts as published without a reason.
-func (q *Queue) warnIfReroutes(ctx context.Context, ex Execer, l *Layout) bool {
+func (q *Queue) warnIfReroutes(ctx context.Context, ex Execer, l *schema.Layout) bool {
 	if lacks, err := l.Lacks(database.StatementContext(ctx, q.db), ex); lacks || err != nil {
 		return false
 	}
@@ -353,18 +353,18 @@ func (q *Queue) warnIfReroutes(ctx context.Context, ex Execer, l *Layout) bool {
 
 // noted makes an INSERT step record in o whether it inserted a row.
 func (o *outgoing) noted(s Step, lacks bool) Step {
-	o.found = OnceDone
+	o.found = schema.OnceDone
 	if lacks {
 		s.Touched = func(n int64) {
 			if n == 0 {
-				o.found = OnceKeptOut
+				o.found = schema.OnceKeptOut
 			}
 		}
 	}
 	return s
 }
 
-// countWritten adds a step that adds the counter of [SetRules].ChildInserts, times sign, to
+// countWritten adds a step that adds the counter of [schema.SetRules].ChildInserts, times sign, to
 // o.written. It runs before the INSERT with the sign -1, and after it with 1.
 func (o *outgoing) countWritten(in *inserts, steps []Step, sign int64) []Step {
 	if in.rules.ChildInserts == "" || !in.lacks {
@@ -385,7 +385,7 @@ func (o *outgoing) countWritten(in *inserts, steps []Step, sign int64) []Step {
 	return append(steps, Step{SQL: in.rules.ChildLocks, Rows: o.checkRollback})
 }
 
-// checkRollback reads [SetRules].ChildLocks after the INSERT, and finds out whether its writes were kept.
+// checkRollback reads [schema.SetRules].ChildLocks after the INSERT, and finds out whether its writes were kept.
 func (o *outgoing) checkRollback(rows Rows) error {
 	var locks int64
 	err := driver.ScanOne(rows, &locks)

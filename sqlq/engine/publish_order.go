@@ -12,10 +12,10 @@ import (
 // after the last of those times.
 
 // spacesRows reports whether only due times can keep the table's rows in order.
-func spacesRows(l *Layout) bool { return l.Column(RoleID).Kind != KindInteger }
+func spacesRows(l *schema.Layout) bool { return l.Column(schema.RoleID).Kind != KindInteger }
 
 // dueTime returns the expression for the due time of a new row.
-func dueTime(l *Layout) string {
+func dueTime(l *schema.Layout) string {
 	if d, ok := schema.DialectOf(l).(schema.StatementClock); ok && spacesRows(l) {
 		return d.LaterThanStatement(l.Column(RoleRetryAfter), ":delay")
 	}

@@ -14,12 +14,12 @@ import (
 
 // inserts holds the statements that publish, and the table properties that they depend on.
 type inserts struct {
-	layout    *Layout
+	layout    *schema.Layout
 	plain     [2][2]*schema.Statement // indexed by explicit ID and by expiry; nil without an expiry column
 	once      *uniqueInserts          // for messages with a unique key; nil until needed
 	waiting   waitingInserts          // for keys that are held only while waiting; set with once
 	keyless   error                   // why unique keys are unsupported
-	fragility Fragility               // of a caller's transaction
+	fragility schema.Fragility        // of a caller's transaction
 	lacks     bool                    // an INSERT that reports no row has lost its message
 	uncounted bool                    // a trigger or rule may reroute rows, and they cannot be counted
 	guards    guards                  // of once
@@ -44,7 +44,7 @@ func (q *Queue) prepareAgain(ctx context.Context, db Execer, msgs []settle.Messa
 // prepareFor is like prepare, and also loads the optional features that the messages need.
 func (q *Queue) prepareFor(ctx context.Context, db Execer, msgs []settle.Message) (*inserts, error) {
 	in, err := q.prepare(ctx, db)
-	if err == nil && !in.layout.Has(RoleExpiresAt) && q.table.ExpiresAt != "" && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Expires > 0 }) {
+	if err == nil && !in.layout.Has(schema.RoleExpiresAt) && q.table.ExpiresAt != "" && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Expires > 0 }) {
 		q.forget() // the column may have been added
 		in, err = q.prepare(ctx, db)
 	}
@@ -97,7 +97,7 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 		reroutes := q.warnIfReroutes(ctx, db, l)
 		in.uncounted = reroutes && in.rules.ChildInserts == ""
 	}
-	if in.fragility != Fragile { // no trigger, constraint or custom index can make a row wait
+	if in.fragility != schema.Fragile { // no trigger, constraint or custom index can make a row wait
 		in.rules.LockTimeout = ""
 	}
 	for r := range in.columns {
@@ -107,7 +107,7 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 		if in.plain[i][0], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, false).Row()); err != nil {
 			return nil, err
 		}
-		if !l.Has(RoleExpiresAt) {
+		if !l.Has(schema.RoleExpiresAt) {
 			continue
 		}
 		if in.plain[i][1], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, true).Row()); err != nil {
@@ -126,29 +126,29 @@ func (q *Queue) forget() {
 }
 
 // newInsertion returns the insertion of a message's row. expires adds the expiry column.
-func newInsertion(l *Layout, withID, expires bool) *Insertion {
-	row := &Insertion{Into: l.Ref()}
+func newInsertion(l *schema.Layout, withID, expires bool) *schema.Insertion {
+	row := &schema.Insertion{Into: l.Ref()}
 	add := func(r Role, expr string) {
 		if l.Has(r) && !l.Column(r).ReadOnly {
 			row.Add(l.Q(r), expr)
 		}
 	}
 	if withID {
-		add(RoleID, l.In(RoleID, ":id"))
+		add(schema.RoleID, l.In(schema.RoleID, ":id"))
 	}
-	add(RoleGroup, l.In(RoleGroup, ":group"))
-	add(RoleAttempt, "1")
+	add(schema.RoleGroup, l.In(schema.RoleGroup, ":group"))
+	add(schema.RoleAttempt, "1")
 	if l.Has(RoleRetryAfter) {
 		add(RoleRetryAfter, dueTime(l))
 	}
 	if expires {
-		add(RoleExpiresAt, schema.DialectOf(l).Later(l.Column(RoleExpiresAt), ":expires"))
+		add(schema.RoleExpiresAt, schema.DialectOf(l).Later(l.Column(schema.RoleExpiresAt), ":expires"))
 	}
-	add(RolePriority, l.In(RolePriority, ":priority"))
-	add(RoleHeaders, l.In(RoleHeaders, ":headers"))
-	add(RoleKey, l.In(RoleKey, ":key"))
-	add(RolePayload, l.In(RolePayload, ":payload"))
-	add(RoleBatch, l.In(RoleBatch, ":batch"))
+	add(schema.RolePriority, l.In(schema.RolePriority, ":priority"))
+	add(schema.RoleHeaders, l.In(schema.RoleHeaders, ":headers"))
+	add(schema.RoleKey, l.In(schema.RoleKey, ":key"))
+	add(schema.RolePayload, l.In(schema.RolePayload, ":payload"))
+	add(schema.RoleBatch, l.In(schema.RoleBatch, ":batch"))
 	schema.AddTimes(l, row)
 	return row
 }

@@ -20,8 +20,8 @@ type outgoing struct {
 	found int    // the outcome, such as OnceDone
 	runs  int    // number of insert attempts
 
-	written int64 // the rows that its INSERT has written; see [SetRules].ChildInserts
-	locks   int64 // [SetRules].ChildLocks before its INSERT
+	written int64 // the rows that its INSERT has written; see [schema.SetRules].ChildInserts
+	locks   int64 // [schema.SetRules].ChildLocks before its INSERT
 	unsure  bool  // a trigger may have rolled the written rows back
 
 	single bool  // the row must not be part of a set
@@ -64,12 +64,12 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	l := in.layout
 	v := schema.Values{Group: q.table.GroupValue, Priority: int64(m.Priority)}
 	if m.To != "" && m.To != v.Group {
-		if !l.Has(RoleGroup) {
+		if !l.Has(schema.RoleGroup) {
 			return v, fmt.Errorf("Message.To is %q, but the table has no Group column", m.To)
 		}
 		v.Group = m.To
 	}
-	if m.Priority != 0 && !l.Has(RolePriority) {
+	if m.Priority != 0 && !l.Has(schema.RolePriority) {
 		database.WarnOfIgnoredPriority(q.db, l)
 	}
 	if m.Delay > 0 {
@@ -85,66 +85,66 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		switch {
 		case q.table.ExpiresAt == "":
 			return v, errors.New("Message.Expires is set, but the table has no ExpiresAt column; set Table.ExpiresAt")
-		case !l.Has(RoleExpiresAt):
+		case !l.Has(schema.RoleExpiresAt):
 			return v, fmt.Errorf("Message.Expires is set, but the table has no column %q; call Migrate or run the SQL that Diff returns", q.table.ExpiresAt)
 		}
 		v.Expires = schema.Micros(m.Expires)
 	}
 	if m.Key != "" {
-		if !l.Has(RoleKey) {
+		if !l.Has(schema.RoleKey) {
 			return v, errors.New("Message.Key is set, but the table has no Key column")
 		}
-		if in.columns[RoleKey].ReadOnly {
+		if in.columns[schema.RoleKey].ReadOnly {
 			return v, errors.New("Message.Key is set, but the Key column is generated")
 		}
 		v.Key = m.Key
 	} else {
-		v.Key = schema.EmptyValue(in.columns[RoleKey])
+		v.Key = schema.EmptyValue(in.columns[schema.RoleKey])
 	}
 	if err := in.key(&v, m); err != nil {
 		return v, err
 	}
 	kept := *m // the fields that are stored in the headers
-	id := in.columns[RoleID]
+	id := in.columns[schema.RoleID]
 	takesID := schema.DialectOf(l).TakesID(id)
 	switch {
 	case id.ReadOnly:
 	case takesID && m.ID != "":
 		v.ID = m.ID
 		kept.ID = ""
-	case !id.Default && (takesID || id.Kind == KindUUID || id.Kind == KindBytes):
+	case !id.Default && (takesID || id.Kind == schema.KindUUID || id.Kind == schema.KindBytes):
 		v.ID = schema.GenerateID(id)
 	}
 	if v.Unique != nil && v.Unique.HoldFor > 0 {
 		v.Unique.ID = schema.GenerateID(id)
 	}
-	if !l.Has(RoleHeaders) {
+	if !l.Has(schema.RoleHeaders) {
 		kept.ContentType = "" // implied by the column's type
 	}
 	var err error
 	switch v.Headers, err = schema.EncodeHeaders(&kept); {
 	case err != nil:
 		return v, err
-	case v.Headers != nil && !l.Has(RoleHeaders):
+	case v.Headers != nil && !l.Has(schema.RoleHeaders):
 		return v, errors.New("Message.Headers, ID, CorrelationID, Type, ContentEncoding or ReplyTo is set, but the table has no Headers column")
-	case v.Headers == nil && in.columns[RoleHeaders].NotNull:
+	case v.Headers == nil && in.columns[schema.RoleHeaders].NotNull:
 		v.Headers = "{}"
 	}
-	if len(m.Body) > 0 && in.columns[RolePayload].ReadOnly {
+	if len(m.Body) > 0 && in.columns[schema.RolePayload].ReadOnly {
 		return v, errors.New("Message.Body is set, but the Payload column is generated")
 	}
 	if err := schema.CheckSize(m.Body, v.Headers); err != nil {
 		return v, err
 	}
-	v.Payload = schema.DialectOf(l).Body(in.columns[RolePayload], m.Body)
+	v.Payload = schema.DialectOf(l).Body(in.columns[schema.RolePayload], m.Body)
 	for _, part := range [...]struct {
 		what  string
 		role  Role
 		value any
 	}{
-		{"To", RoleGroup, v.Group}, {"Key", RoleKey, v.Key}, {"ID", RoleID, v.ID}, {"Headers", RoleHeaders, v.Headers}, {"Priority", RolePriority, v.Priority}, {"Body", RolePayload, v.Payload},
+		{"To", schema.RoleGroup, v.Group}, {"Key", schema.RoleKey, v.Key}, {"ID", schema.RoleID, v.ID}, {"Headers", schema.RoleHeaders, v.Headers}, {"Priority", schema.RolePriority, v.Priority}, {"Body", schema.RolePayload, v.Payload},
 	} {
-		if _, binary := part.value.([]byte); part.value == nil || !binary && part.role != RolePayload && part.value == checked[part.role] {
+		if _, binary := part.value.([]byte); part.value == nil || !binary && part.role != schema.RolePayload && part.value == checked[part.role] {
 			continue
 		}
 		if err := l.Misfit(part.role, part.value); err != nil {

@@ -24,7 +24,7 @@ func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
 	switch {
 	case o.single, in.rules.Rows == 0, s.ids && !in.rules.IDs:
 		return s, false
-	case o.Key == nil && in.columns[RoleKey].NotNull: // MySQL may store a zero instead of rejecting the set
+	case o.Key == nil && in.columns[schema.RoleKey].NotNull: // MySQL may store a zero instead of rejecting the set
 		return s, false
 	case s.keyed:
 		return s, in.rules.Keys && *o.Unique == schema.UniqueKey{Key: o.Unique.Key}
@@ -109,7 +109,7 @@ func (in *inserts) setSteps(steps []Step, rows []outgoing, replies bool) []Step 
 	s.replies = replies && s.ids && !s.keyed
 	set := in.setFor(s)
 	for i := range rows {
-		rows[i].found = OnceDone
+		rows[i].found = schema.OnceDone
 		rows[i].rowID = nil
 	}
 	return append(steps, set.Steps(schema.SetRows{

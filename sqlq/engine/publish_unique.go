@@ -21,12 +21,12 @@ type uniqueInserts struct {
 
 // newUniqueInserts compiles the statements for unique keys. It returns nil if the table has no
 // column for them.
-func newUniqueInserts(l *Layout) (*uniqueInserts, error) {
+func newUniqueInserts(l *schema.Layout) (*uniqueInserts, error) {
 	return compileUniqueInserts(l, schema.DialectOf(l).Once)
 }
 
-func compileUniqueInserts(l *Layout, once schema.UniqueInsertFunc) (*uniqueInserts, error) {
-	if !l.Has(RoleUnique) {
+func compileUniqueInserts(l *schema.Layout, once schema.UniqueInsertFunc) (*uniqueInserts, error) {
+	if !l.Has(schema.RoleUnique) {
 		return nil, nil
 	}
 	all := &uniqueInserts{}
@@ -63,7 +63,7 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 		return errors.New("Unique.Key and Message.Expires are both set, but the table does not show whether an expired message is still running; set Table.Form to Lease")
 	}
 	v.Unique = &schema.UniqueKey{Key: u.Key}
-	if err := l.Misfit(RoleUnique, u.Key); err != nil {
+	if err := l.Misfit(schema.RoleUnique, u.Key); err != nil {
 		return fmt.Errorf("cannot store Unique.Key: %w", err)
 	}
 	if lifetime.WhileWaiting(u) {
@@ -75,7 +75,7 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 	v.Unique.HoldFor = schema.Micros(u.For)
 	v.Unique.Group = schema.HoldGroup(v.Group)
 	v.Unique.ID = schema.NewID()
-	if err := l.Misfit(RoleGroup, v.Unique.Group); err != nil {
+	if err := l.Misfit(schema.RoleGroup, v.Unique.Group); err != nil {
 		return fmt.Errorf("cannot store the group %q that Unique.For needs: %w", v.Unique.Group, err)
 	}
 	return nil
@@ -94,7 +94,7 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 	switch {
 	case q.table.Unique == "":
 		with.keyless = errors.New("the table has no Unique column; set Table.Unique")
-	case !l.Has(RoleUnique):
+	case !l.Has(schema.RoleUnique):
 		with.keyless = fmt.Errorf("the table has no column %q; call Migrate or run the SQL that Diff returns", q.table.Unique)
 	default:
 		kept, err := schema.DialectOf(l).KeepsApart(ctx, db, l)
@@ -152,7 +152,7 @@ func (o *outgoing) keyed(in *inserts, all []Step) []Step {
 }
 
 // freeExpiredKeys frees the keys of rows that must be inserted again, if expired messages have them.
-func (q *Queue) freeExpiredKeys(ctx context.Context, ex Execer, l *Layout, again []outgoing) error {
+func (q *Queue) freeExpiredKeys(ctx context.Context, ex Execer, l *schema.Layout, again []outgoing) error {
 	var keys []schema.StoredKey
 	for i := range again {
 		if o := &again[i]; o.Unique != nil && o.Unique.HoldFor == 0 {
@@ -168,7 +168,7 @@ func (q *Queue) freeExpiredKeys(ctx context.Context, ex Execer, l *Layout, again
 // guards are compiled [KeyGuards]; nil where there is none.
 type guards struct{ peek, pin, probe, probeHold *schema.Statement }
 
-func compileGuards(l *Layout) (g guards, err error) {
+func compileGuards(l *schema.Layout) (g guards, err error) {
 	texts := l.KeyGuards()
 	for into, text := range map[**schema.Statement]string{&g.peek: texts.Peek, &g.pin: texts.Pin, &g.probe: texts.Probe, &g.probeHold: texts.ProbeHold} {
 		if text != "" && err == nil {

@@ -32,17 +32,17 @@ type waitingInserts struct {
 
 // mayClearSteps reports whether a replacement can set the Steps column to NULL. A publisher with grants
 // on single columns may lack that privilege. It then supersedes a row with steps instead.
-func mayClearSteps(ctx context.Context, db Execer, l *Layout) (bool, error) {
+func mayClearSteps(ctx context.Context, db Execer, l *schema.Layout) (bool, error) {
 	d, ok := schema.DialectOf(l).(schema.ColumnInspector)
-	if !ok || !l.Has(RoleSteps) {
+	if !ok || !l.Has(schema.RoleSteps) {
 		return false, nil
 	}
-	restricts, err := d.RestrictsUpdate(ctx, db, l, l.ColumnName(RoleSteps))
+	restricts, err := d.RestrictsUpdate(ctx, db, l, l.ColumnName(schema.RoleSteps))
 	return !restricts, err
 }
 
 // newWaitingInserts compiles the statements for a table with a Unique column.
-func newWaitingInserts(l *Layout, clearsSteps bool) (all waitingInserts, err error) {
+func newWaitingInserts(l *schema.Layout, clearsSteps bool) (all waitingInserts, err error) {
 	d, ok := schema.DialectOf(l).(schema.WaitingInserter)
 	_, advisory := l.Form.(sqlq.AdvisoryLock)
 	switch {
@@ -50,7 +50,7 @@ func newWaitingInserts(l *Layout, clearsSteps bool) (all waitingInserts, err err
 		all.unsupported = fmt.Errorf("%s does not support it; use the default scope", schema.DialectOf(l).Name())
 	case l.Locked():
 		all.unsupported = errors.New("with the RowLock form a running message cannot give up its key; set Table.Form to Lease or AdvisoryLock")
-	case advisory && !l.Has(RoleAttempt):
+	case advisory && !l.Has(schema.RoleAttempt):
 		all.unsupported = errors.New("with the AdvisoryLock form only an Attempt column shows that a message has started; set Table.Attempt, or use Lease")
 	}
 	if all.unsupported != nil {
@@ -60,7 +60,7 @@ func newWaitingInserts(l *Layout, clearsSteps bool) (all waitingInserts, err err
 	replaceable := func(prefix string) string { return waitingCondition(l, prefix, clearsSteps) }
 	for i, withID := range []bool{false, true} {
 		row := newInsertion(l, withID, true)
-		row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
+		row.Add(l.Q(schema.RoleUnique), l.In(schema.RoleUnique, ":unique"))
 		for j, texts := range [][]string{d.OnceWaiting(l, row, waits, ""), d.OnceWaiting(l, row, replaceable, replacement(l, clearsSteps))} {
 			if all.statements[i][j], err = schema.CompileAll(l, texts); err != nil {
 				return all, err
@@ -69,7 +69,7 @@ func newWaitingInserts(l *Layout, clearsSteps bool) (all waitingInserts, err err
 	}
 	if pin := l.KeyGuards(waits("t.")).Pin; pin != "" {
 		all.look, err = schema.CompileAll(l, []string{pin, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s",
-			l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"), waits("t."))})
+			l.Out(schema.RoleID, "t"), l.Out(schema.RoleUnique, "t"), l.Ref(), l.HasKey(":group"), waits("t."))})
 	}
 	return all, err
 }
@@ -83,14 +83,14 @@ func newWaitingInserts(l *Layout, clearsSteps bool) (all waitingInserts, err err
 //
 // A row with steps has begun, even while it sleeps or waits for a retry. For a replacement that
 // clears the steps, only a finished step or a sleep counts.
-func waitingCondition(l *Layout, prefix string, clearsSteps bool) string {
+func waitingCondition(l *schema.Layout, prefix string, clearsSteps bool) string {
 	var all []string
 	switch {
-	case !l.Has(RoleSteps):
+	case !l.Has(schema.RoleSteps):
 	case clearsSteps:
 		all = append(all, "NOT "+schema.HasFinishedStep(l, prefix))
 	default:
-		all = append(all, prefix+l.Q(RoleSteps)+" IS NULL")
+		all = append(all, prefix+l.Q(schema.RoleSteps)+" IS NULL")
 	}
 	inPlace := "" // a FIFO row that waits for its retry
 	if schema.CanMark(l) {
@@ -99,14 +99,14 @@ func waitingCondition(l *Layout, prefix string, clearsSteps bool) string {
 	if lease := schema.LeaseColumn(l); lease != "" {
 		all = append(all, "("+prefix+lease+" IS NULL"+inPlace+")")
 	}
-	if l.Has(RoleExpiresAt) {
+	if l.Has(schema.RoleExpiresAt) {
 		all = append(all, "NOT "+schema.Expired(l, prefix))
 	}
 	if l.Has(RoleProcessedAt) {
 		all = append(all, prefix+l.Q(RoleProcessedAt)+" IS NULL")
 	}
-	if l.Has(RoleAttempt) {
-		idle := fmt.Sprintf("COALESCE(%s%s, 1) <= 1", prefix, l.Q(RoleAttempt))
+	if l.Has(schema.RoleAttempt) {
+		idle := fmt.Sprintf("COALESCE(%s%s, 1) <= 1", prefix, l.Q(schema.RoleAttempt))
 		if l.Has(RoleLockedUntil) && l.Has(RoleRetryAfter) { // without a lease, Reschedule can delay a running row
 			idle += fmt.Sprintf(" OR %s%s > %s", prefix, l.Q(RoleRetryAfter), schema.DialectOf(l).Now(l.Column(RoleRetryAfter)))
 		}
@@ -119,17 +119,17 @@ func waitingCondition(l *Layout, prefix string, clearsSteps bool) string {
 // A row that is due keeps its due time. With Unique.MaxWait, a row keeps its creation time, and is
 // not postponed if it was created before :cutoff from now. A row that has begun a step gets a new
 // creation time even then, because its idempotency keys derive from that.
-func replacement(l *Layout, clearsSteps bool) string {
+func replacement(l *schema.Layout, clearsSteps bool) string {
 	d := schema.DialectOf(l)
 	row := newInsertion(l, false, true)
-	if i := slices.Index(row.Columns, l.Q(RoleBatch)); i >= 0 { // the row stays in its batch
+	if i := slices.Index(row.Columns, l.Q(schema.RoleBatch)); i >= 0 { // the row stays in its batch
 		row.Columns = slices.Delete(row.Columns, i, i+1)
 		row.Values = slices.Delete(row.Values, i, i+1)
 	}
-	created := l.Column(RoleCreatedAt)
+	created := l.Column(schema.RoleCreatedAt)
 	due := l.Column(RoleRetryAfter)
-	if l.Has(RoleCreatedAt) && created.Default && !created.ReadOnly {
-		row.Add(l.Q(RoleCreatedAt), d.Now(created))
+	if l.Has(schema.RoleCreatedAt) && created.Default && !created.ReadOnly {
+		row.Add(l.Q(schema.RoleCreatedAt), d.Now(created))
 	}
 	keep := func(r Role, condition string) {
 		if i := slices.Index(row.Columns, l.Q(r)); i >= 0 {
@@ -138,31 +138,31 @@ func replacement(l *Layout, clearsSteps bool) string {
 	}
 	if l.Has(RoleRetryAfter) {
 		stays := fmt.Sprintf("t.%s <= %s", l.Q(RoleRetryAfter), d.Now(due))
-		if l.Has(RoleCreatedAt) {
+		if l.Has(schema.RoleCreatedAt) {
 			cutoff := d.Later(created, ":cutoff")
-			stays += fmt.Sprintf(" OR t.%s < %s AND t.%s <= %s", l.Q(RoleCreatedAt), cutoff, l.Q(RoleRetryAfter), d.Later(due, ":delay"))
+			stays += fmt.Sprintf(" OR t.%s < %s AND t.%s <= %s", l.Q(schema.RoleCreatedAt), cutoff, l.Q(RoleRetryAfter), d.Later(due, ":delay"))
 			sameBurst := "(" + cutoff + ") IS NOT NULL"
 			if clearsSteps {
-				sameBurst += " AND t." + l.Q(RoleSteps) + " IS NULL"
+				sameBurst += " AND t." + l.Q(schema.RoleSteps) + " IS NULL"
 			}
-			keep(RoleCreatedAt, sameBurst)
+			keep(schema.RoleCreatedAt, sameBurst)
 		}
 		keep(RoleRetryAfter, stays)
 	}
-	if l.Has(RoleCause) && (!l.Column(RoleCause).NotNull || schema.CanMark(l)) && !slices.Contains(row.Columns, l.Q(RoleCause)) {
-		row.Add(l.Q(RoleCause), l.Value(RoleCause, schema.State{}))
+	if l.Has(schema.RoleCause) && (!l.Column(schema.RoleCause).NotNull || schema.CanMark(l)) && !slices.Contains(row.Columns, l.Q(schema.RoleCause)) {
+		row.Add(l.Q(schema.RoleCause), l.Value(schema.RoleCause, schema.State{}))
 	}
 	if schema.CanMark(l) { // the row may have waited in place
 		row.Add(l.Q(RoleLockedUntil), "NULL")
 	}
-	if l.Has(RoleSnoozes) {
-		row.Add(l.Q(RoleSnoozes), "0")
+	if l.Has(schema.RoleSnoozes) {
+		row.Add(l.Q(schema.RoleSnoozes), "0")
 	}
-	if l.Has(RoleProgress) { // it belongs to the replaced arguments
-		row.Add(l.Q(RoleProgress), "NULL")
+	if l.Has(schema.RoleProgress) { // it belongs to the replaced arguments
+		row.Add(l.Q(schema.RoleProgress), "NULL")
 	}
 	if clearsSteps { // last, because MySQL applies assignments from left to right
-		row.Add(l.Q(RoleSteps), "NULL")
+		row.Add(l.Q(schema.RoleSteps), "NULL")
 	}
 	set := make([]string, len(row.Columns))
 	for i, column := range row.Columns {
@@ -178,7 +178,7 @@ func (in *inserts) scope(v *schema.Values, u *settle.Unique) error {
 		return fmt.Errorf("Unique.Replace is set, but %w", unsupported)
 	case unsupported != nil:
 		return fmt.Errorf("Unique.Scope is UniqueWhileWaiting, but %w", unsupported)
-	case u.MaxWait > 0 && !in.layout.Has(RoleCreatedAt):
+	case u.MaxWait > 0 && !in.layout.Has(schema.RoleCreatedAt):
 		return errors.New("Unique.MaxWait is set, but the table has no CreatedAt column to measure the wait; add the column and set Table.CreatedAt")
 	case u.MaxWait > 0:
 		v.Unique.Cutoff = v.Delay - schema.Micros(u.MaxWait)
@@ -193,10 +193,10 @@ func (in *inserts) scope(v *schema.Values, u *settle.Unique) error {
 
 // whileWaiting adds the steps that publish a message which holds its key only while it waits.
 func (o *outgoing) whileWaiting(in *inserts, steps []Step) []Step {
-	o.found = OnceKeptOut // unless a statement reports another result
+	o.found = schema.OnceKeptOut // unless a statement reports another result
 	o.rowID = nil
 	read := func(rows Rows) error {
-		if o.found != OnceKeptOut {
+		if o.found != schema.OnceKeptOut {
 			return nil
 		}
 		return o.readID(rows)
@@ -228,7 +228,7 @@ func (q *Queue) skipDuplicate(ctx context.Context, in *inserts, rows []outgoing)
 		case err != nil, key != o.Unique.Key: // the usual statements report a lasting error
 			return false
 		case pinned:
-			o.found = OnceThere
+			o.found = schema.OnceThere
 			q.reportResults(ctx, q.db.DB, in, rows)
 			return true
 		case !ctxtime.Sleep(ctx, lookPause):

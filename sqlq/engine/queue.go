@@ -22,11 +22,11 @@ import (
 // for concurrent use.
 type Queue struct {
 	db      *Database
-	table   Table
+	table   schema.Table
 	name    string
-	key     schema.QueueKey // identifies the queue for wake-ups and locks
-	invalid error           // the validation error, returned by the first call
-	related []*Layout       // see [Queue.ReadsBeside]
+	key     schema.QueueKey  // identifies the queue for wake-ups and locks
+	invalid error            // the validation error, returned by the first call
+	related []*schema.Layout // see [Queue.ReadsBeside]
 	admin   *admin.Queue
 
 	mu      sync.Mutex // guards inserts
@@ -139,7 +139,7 @@ func (q *Queue) create(ctx context.Context, ex Execer) error {
 }
 
 // fitting returns the table as it is created, and rejects an existing table that is unusable.
-func (q *Queue) fitting(ctx context.Context, ex Execer) (*Table, error) {
+func (q *Queue) fitting(ctx context.Context, ex Execer) (*schema.Table, error) {
 	table := q.table
 	there, err := q.db.Dialect.Found(ctx, ex, table.Schema, table.Name)
 	if err != nil || len(there) == 0 {
@@ -222,7 +222,7 @@ func (q *Queue) Server() settle.Server { return q.db.Server }
 
 // ReadsBeside declares that claimed rows are looked up by id in another table, so that consumers
 // keep that table's statistics fresh too. Call it before Open.
-func (q *Queue) ReadsBeside(l *Layout) { q.related = append(q.related, l) }
+func (q *Queue) ReadsBeside(l *schema.Layout) { q.related = append(q.related, l) }
 
 // SQL returns every statement that Publish and a consumer with these options run. A comment above
 // each gives its name and its parameters in placeholder order. SQL reads the table's columns.

@@ -19,6 +19,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/inbox"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -177,7 +178,7 @@ func TestHandle_DeadLettersMessageWithUnusableID(t *testing.T) {
 	t.Parallel()
 	var long strings.Builder
 	for range 200 {
-		long.WriteString(engine.NewID())
+		long.WriteString(schema.NewID())
 	}
 	everyKind(t, func(t *testing.T, db *database) {
 		for _, c := range []struct{ id, wantErr string }{

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/text/encoding/charmap"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // charsets maps the single-byte character sets to their encodings.
@@ -17,8 +17,8 @@ var charsets = map[string]*charmap.Charmap{
 
 const maxBMP = 0xFFFF // the last character that takes two bytes in UTF-16
 
-// Width implements engine.Dialect.
-func (dialect) Width(c engine.Column, r rune) int {
+// Width implements schema.Dialect.
+func (dialect) Width(c schema.Column, r rune) int {
 	switch c.Charset {
 	case "ascii":
 		if r >= utf8.RuneSelf {

@@ -9,14 +9,15 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// Stale implements engine.Dialect.
+// Stale implements schema.Dialect.
 func (dialect) Stale(err error) bool { return errorNumber(err) == erNoIndex }
 
-// Again implements engine.Dialect.
+// Again implements schema.Dialect.
 func (dialect) Again(err error) bool {
 	switch errorNumber(err) {
 	case erDeadlock, erCommitRolledBack, erTooManyConns, erUserConnections, erUserLimit:
@@ -25,19 +26,19 @@ func (dialect) Again(err error) bool {
 	return false
 }
 
-// ReusesNames implements engine.Server. A transaction is identified by its connection id, which
+// ReusesNames implements schema.Server. A transaction is identified by its connection id, which
 // another connection may get once this one is closed.
 func (dialect) ReusesNames() bool { return true }
 
-// EndsWaits implements engine.Server.
+// EndsWaits implements schema.Server.
 func (d dialect) EndsWaits() bool { return d.shortLockWaits }
 
-// Waited implements engine.Server.
+// Waited implements schema.Server.
 func (dialect) Waited(err error) bool {
 	return errorNumber(err) == erLockWaitTimeout || errorNumber(err) == erQueryInterrupted
 }
 
-// Taken implements engine.Dialect. MariaDB reports a failed NOWAIT as a lock wait timeout.
+// Taken implements schema.Dialect. MariaDB reports a failed NOWAIT as a lock wait timeout.
 func (dialect) Taken(err error) bool {
 	n := errorNumber(err)
 	return n == erLockNoWait || n == erLockWaitTimeout
@@ -83,7 +84,7 @@ func (d dialect) Explain(source string, err error) error {
 			Fix: "raise max_connections or the user's MAX_USER_CONNECTIONS, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	}
-	if answer, reason := d.Answer(err); answer == engine.SetUp && reason == "" { // no statement caused it
+	if answer, reason := d.Answer(err); answer == schema.SetUp && reason == "" { // no statement caused it
 		return &settle.ConfigError{
 			Source: source, Setting: settingname.Database, Reason: "cannot connect with these settings", Err: err, Transient: true,
 			Fix: "check the TLS settings, the user's authentication method and the DSN parameters",
@@ -92,8 +93,8 @@ func (d dialect) Explain(source string, err error) error {
 	return fmt.Errorf("%s: %w", source, err)
 }
 
-// Check implements engine.Dialect. It checks the server's settings, the table and its indexes.
-func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, source string) ([]error, error) {
+// Check implements schema.Dialect. It checks the server's settings, the table and its indexes.
+func (d dialect) Check(ctx context.Context, db driver.DB, l *schema.Layout, source string) ([]error, error) {
 	c, err := db.Conn(ctx)
 	if err != nil {
 		return nil, d.Explain(source, err)
@@ -106,12 +107,12 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 }
 
 // CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
-func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]error, error) {
+func (d dialect) CheckPool(ctx context.Context, db driver.DB, source string) ([]error, error) {
 	c, err := db.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
-	k := &checker{d: d, c: c, l: new(engine.Layout), source: source}
+	k := &checker{d: d, c: c, l: new(schema.Layout), source: source}
 	if k.vars, err = readVariables(ctx, c); err == nil {
 		err = k.checkSettings(ctx)
 	}
@@ -122,8 +123,8 @@ func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]
 // lives for one call of Check.
 type checker struct {
 	d        dialect
-	c        engine.Conn
-	l        *engine.Layout
+	c        driver.Conn
+	l        *schema.Layout
 	source   string
 	vars     variables
 	warnings []error
@@ -137,7 +138,7 @@ func (k *checker) configError(setting, reason, fix string) error {
 	return &settle.ConfigError{Source: k.source, Setting: setting, Reason: reason, Fix: fix}
 }
 
-func (d dialect) check(ctx context.Context, c engine.Conn, l *engine.Layout, source string) ([]error, error) {
+func (d dialect) check(ctx context.Context, c driver.Conn, l *schema.Layout, source string) ([]error, error) {
 	k := &checker{d: d, c: c, l: l, source: source}
 	var err error
 	if k.vars, err = readVariables(ctx, sharedQueries{c}); err != nil {
@@ -168,9 +169,9 @@ func (k *checker) checkIndexes(context.Context) error {
 }
 
 // keysFit reports whether an index entry can hold a row's whole key, with its group and id.
-func keysFit(l *engine.Layout) bool {
+func keysFit(l *schema.Layout) bool {
 	available := 3072 - 32 // InnoDB's limit in bytes, less times and numbers
-	for _, r := range []engine.Role{engine.RoleGroup, engine.RoleKey, engine.RoleID} {
+	for _, r := range []schema.Role{schema.RoleGroup, schema.RoleKey, schema.RoleID} {
 		c := l.Column(r)
 		if available -= c.Bytes; available < 0 || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
 			return false
@@ -180,9 +181,9 @@ func keysFit(l *engine.Layout) bool {
 }
 
 // sharedQueries is a connection whose results are shared by the queues of a table that start together.
-type sharedQueries struct{ engine.Conn }
+type sharedQueries struct{ driver.Conn }
 
-func (c sharedQueries) Query(ctx context.Context, query string, args ...any) (engine.Rows, error) {
+func (c sharedQueries) Query(ctx context.Context, query string, args ...any) (driver.Rows, error) {
 	return replay.Query(ctx, query, args, func() (replay.Rows, error) { return c.Conn.Query(ctx, query, args...) })
 }
 
@@ -207,7 +208,7 @@ func hasCountedStatements(s *sqlq.Statements) bool {
 
 // requireFoundRows returns a ConfigError if the connection counts the rows that an UPDATE changed
 // instead of those it matched. Writing an unchanged value would then look like a lost lease.
-func requireFoundRows(ctx context.Context, c engine.Conn, source string) error {
+func requireFoundRows(ctx context.Context, c driver.Conn, source string) error {
 	const table = "settle_found_rows"
 	for _, text := range []string{"CREATE TEMPORARY TABLE " + table + " (n INT PRIMARY KEY)", "INSERT INTO " + table + " VALUES (1)"} {
 		if _, err := c.Exec(ctx, text); err != nil {
@@ -229,7 +230,7 @@ func requireFoundRows(ctx context.Context, c engine.Conn, source string) error {
 // privileges of a statement even if it matches no row.
 func (k *checker) checkPrivileges(ctx context.Context) error {
 	l := k.l
-	id := l.Q(engine.RoleID)
+	id := l.Q(schema.RoleID)
 	tries := []struct{ privilege, sql string }{
 		{"SELECT on " + l.Ref(), fmt.Sprintf("SELECT 1 FROM %s WHERE 1 = 0", l.Ref())},
 		{"UPDATE on " + l.Ref(), fmt.Sprintf("UPDATE %s SET %s = %s WHERE 1 = 0", l.Ref(), id, id)},

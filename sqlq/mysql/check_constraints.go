@@ -4,7 +4,7 @@ import (
 	"context"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks whether a constraint rejects the rows that a consumer writes. The server evaluates
@@ -12,12 +12,12 @@ import (
 
 // checkGroup rejects a group that its column would alter, or that a foreign key would reject.
 func (k *checker) checkGroup(ctx context.Context) error {
-	if err := k.l.Grouped(ctx, sharedQueries{k.c}, k.source); err != nil || !k.l.Has(engine.RoleGroup) {
+	if err := k.l.Grouped(ctx, sharedQueries{k.c}, k.source); err != nil || !k.l.Has(schema.RoleGroup) {
 		return err
 	}
-	var schema, table, column string
+	var schemaName, table, column string
 	var parents [][2]string
-	err := k.eachRow(ctx, []any{&schema, &table, &column}, func() { parents = append(parents, [2]string{quote(schema) + "." + quote(table), quote(column)}) },
+	err := k.eachRow(ctx, []any{&schemaName, &table, &column}, func() { parents = append(parents, [2]string{quote(schemaName) + "." + quote(table), quote(column)}) },
 		`SELECT REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE
 		WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND COLUMN_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL`, databaseOf(k.l), k.l.Name, k.l.Group)
 	for _, p := range parents {
@@ -51,8 +51,8 @@ func (k *checker) checkConstraints(ctx context.Context) error {
 }
 
 // parseChecks returns the enforced CHECK constraints in the output of SHOW CREATE TABLE.
-func parseChecks(declared string) []engine.Check {
-	var all []engine.Check
+func parseChecks(declared string) []schema.Check {
+	var all []schema.Check
 	column := ""
 	name := ""
 	for i := 0; i < len(declared); {
@@ -73,7 +73,7 @@ func parseChecks(declared string) []engine.Check {
 			from := i + len(" CHECK ")
 			to := from + parenLen(declared[from:])
 			if !strings.HasPrefix(declared[to:], " /*!80016 NOT ENFORCED") {
-				all = append(all, engine.Check{Name: name, Condition: declared[from:to], Columns: columnsIn(declared[from:to])})
+				all = append(all, schema.Check{Name: name, Condition: declared[from:to], Columns: columnsIn(declared[from:to])})
 			}
 			name = column
 			i = to

@@ -13,8 +13,9 @@ import (
 
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/connlimit"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks the server's version and the session's settings, which may come from the server,
@@ -31,7 +32,7 @@ var variableNames = []string{
 	"wsrep_on", "group_replication_single_primary_mode", "max_connections", "max_user_connections", snapshotIsolation,
 }
 
-func readVariables(ctx context.Context, c engine.Execer) (variables, error) {
+func readVariables(ctx context.Context, c driver.Execer) (variables, error) {
 	rows, err := c.Query(ctx, "SHOW SESSION VARIABLES WHERE Variable_name IN ('"+strings.Join(variableNames, "', '")+"')")
 	if err != nil {
 		return nil, err
@@ -120,7 +121,7 @@ func (k *checker) checkSettings(ctx context.Context) error {
 		k.warn("sync_binlog is %s, so a power failure can undo the latest commits, losing published messages and redelivering acked ones; set it to 1", s["sync_binlog"])
 	}
 	_, leased := k.l.Form.(sqlq.Lease)
-	if c := k.l.Column(engine.RoleLockedUntil); leased && !k.l.Has(engine.RoleAttempt) && c.Digits < 6 {
+	if c := k.l.Column(schema.RoleLockedUntil); leased && !k.l.Has(schema.RoleAttempt) && c.Digits < 6 {
 		k.warn("column %q has %d fractional digits and the table has no Attempt column, so two claims of a row in quick succession look the same; use DATETIME(6)", c.Name, c.Digits)
 	}
 	return nil
@@ -179,17 +180,17 @@ const (
 
 // idleTimeouts returns the settings that can end a handler's transaction. Only MariaDB has the last
 // two.
-func (s variables) idleTimeouts() (all []engine.Cut) {
+func (s variables) idleTimeouts() (all []schema.Cut) {
 	for _, name := range []string{"wait_timeout", "idle_transaction_timeout", "idle_write_transaction_timeout"} {
 		if most := s.duration(name, time.Second); most > 0 && most < minHandlerIdle {
-			all = append(all, engine.Cut{Setting: name, After: most, What: "a handler that is idle for longer between two queries loses its transaction", Fix: "raise it for this user"})
+			all = append(all, schema.Cut{Setting: name, After: most, What: "a handler that is idle for longer between two queries loses its transaction", Fix: "raise it for this user"})
 		}
 	}
 	return all
 }
 
-// Cuts implements [engine.Dialect].
-func (dialect) Cuts(ctx context.Context, db engine.Execer) ([]engine.Cut, error) {
+// Cuts implements [schema.Dialect].
+func (dialect) Cuts(ctx context.Context, db driver.Execer) ([]schema.Cut, error) {
 	s, err := readVariables(ctx, db)
 	return s.idleTimeouts(), err
 }
@@ -199,7 +200,7 @@ func (k *checker) checkTimeouts(context.Context) error {
 	s := k.vars
 	switch {
 	case k.l.Use.Transactional:
-		k.warnings = append(k.warnings, engine.Cuts(s.idleTimeouts(), k.source, k.l.Use.Timeout)...)
+		k.warnings = append(k.warnings, schema.Cuts(s.idleTimeouts(), k.source, k.l.Use.Timeout)...)
 	case k.l.HoldsConn():
 		for _, c := range s.idleTimeouts() {
 			if c.After < minIdle && (c.Setting == "wait_timeout" || k.l.HoldsTx()) {
@@ -228,8 +229,8 @@ const minHandlerIdle = 10 * time.Minute
 // TIMESTAMP is then ambiguous when daylight saving time ends. A DATETIME holds UTC, but NOW() returns
 // local time.
 func (k *checker) checkTimeZone(ctx context.Context) error {
-	var times []engine.Column
-	for _, r := range []engine.Role{engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleExpiresAt} {
+	var times []schema.Column
+	for _, r := range []schema.Role{schema.RoleRetryAfter, schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleExpiresAt} {
 		if k.l.Has(r) {
 			times = append(times, k.l.Column(r))
 		}
@@ -259,7 +260,7 @@ func (k *checker) checkTimeZone(ctx context.Context) error {
 
 // checkLocalDefaults warns of a DATETIME that defaults to local time if the server's time zone is not
 // UTC. The sessions of other programs usually have that zone.
-func (k *checker) checkLocalDefaults(ctx context.Context, times []engine.Column) error {
+func (k *checker) checkLocalDefaults(ctx context.Context, times []schema.Column) error {
 	var local []string
 	for _, c := range times {
 		if c.Default && !isTimestamp(c) {
@@ -289,7 +290,7 @@ func (k *checker) checkLocalDefaults(ctx context.Context, times []engine.Column)
 }
 
 // zoneOffsets returns the lowest and the highest UTC offset of a time zone over the next year.
-func zoneOffsets(ctx context.Context, c engine.Execer, zone string) (least, most time.Duration, err error) {
+func zoneOffsets(ctx context.Context, c driver.Execer, zone string) (least, most time.Duration, err error) {
 	days := make([]string, 0, 53)
 	for n := range cap(days) {
 		days = append(days, fmt.Sprintf("SELECT %d AS n", 7*n))

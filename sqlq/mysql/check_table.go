@@ -7,7 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks for triggers, foreign keys and unique indexes that can make claims or settlements
@@ -29,7 +30,7 @@ func (k *checker) eachRow(ctx context.Context, into []any, row func(), query str
 }
 
 // eachRow is [checker.eachRow] on any connection or pool.
-func eachRow(ctx context.Context, db engine.Execer, into []any, row func(), query string, args ...any) error {
+func eachRow(ctx context.Context, db driver.Execer, into []any, row func(), query string, args ...any) error {
 	rows, err := db.Query(ctx, query, args...)
 	if denied(err) {
 		return nil
@@ -47,7 +48,7 @@ func eachRow(ctx context.Context, db engine.Execer, into []any, row func(), quer
 }
 
 // databaseOf returns the table's database as a parameter, or nil for the session's database.
-func databaseOf(l *engine.Layout) any {
+func databaseOf(l *schema.Layout) any {
 	if l.Place() == "" {
 		return nil
 	}
@@ -74,7 +75,7 @@ func (k *checker) checkTriggers(ctx context.Context) error {
 }
 
 // eachTrigger calls found for each trigger of a table.
-func eachTrigger(ctx context.Context, db engine.Execer, l *engine.Layout, table string, found func(name, event string)) error {
+func eachTrigger(ctx context.Context, db driver.Execer, l *schema.Layout, table string, found func(name, event string)) error {
 	var name, event string
 	return eachRow(ctx, db, []any{&name, &event}, func() { found(name, event) }, `SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
 		WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? ORDER BY TRIGGER_NAME`, databaseOf(l), table)

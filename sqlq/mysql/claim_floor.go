@@ -5,7 +5,7 @@ import (
 	"math"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file starts claims at the consumer's cursor. They then skip the index entries of finished jobs,
@@ -13,15 +13,15 @@ import (
 
 // supportsFloor reports whether claims can start at a floor. They cannot if Go and the server order
 // the table's ids differently.
-func supportsFloor(l *engine.Layout) bool {
+func supportsFloor(l *schema.Layout) bool {
 	if l.Index.Claim == "" {
 		return false
 	}
-	c := l.Column(engine.RoleID)
+	c := l.Column(schema.RoleID)
 	switch c.Kind {
-	case engine.KindInteger, engine.KindBytes:
+	case schema.KindInteger, schema.KindBytes:
 		return true
-	case engine.KindText:
+	case schema.KindText:
 		return strings.HasSuffix(c.Collation, "_bin")
 	}
 	return false
@@ -32,40 +32,40 @@ func supportsFloor(l *engine.Layout) bool {
 // earlier rows nor all the rows that share the floor's time. With priorities, each has its own floor
 // in :floors. The comment that only MariaDB runs makes it ignore all floors but that of :priority. There, each
 // further range could walk the same dead entries again; see stopAtRangeEnd.
-func aboveFloor(l *engine.Layout, alias string) string {
+func aboveFloor(l *schema.Layout, alias string) string {
 	switch {
 	case !supportsFloor(l):
 		return ""
-	case l.Has(engine.RolePriority):
-		return fmt.Sprintf("(:floor_id IS NULL OR :floors OR %s.%s <> :priority AND /*M! NOT */ FALSE)", alias, l.Q(engine.RolePriority))
+	case l.Has(schema.RolePriority):
+		return fmt.Sprintf("(:floor_id IS NULL OR :floors OR %s.%s <> :priority AND /*M! NOT */ FALSE)", alias, l.Q(schema.RolePriority))
 	}
 	return floorCondition(l, alias)
 }
 
 // floorCondition is the condition of aboveFloor within one priority.
-func floorCondition(l *engine.Layout, alias string) string {
+func floorCondition(l *schema.Layout, alias string) string {
 	id := fromFloorID(l, alias)
-	if !l.Has(engine.RoleRetryAfter) {
+	if !l.Has(schema.RoleRetryAfter) {
 		return "(:floor_id IS NULL OR " + id + ")"
 	}
-	at := alias + "." + l.Q(engine.RoleRetryAfter)
+	at := alias + "." + l.Q(schema.RoleRetryAfter)
 	beyond := fromTimedFloor(l, alias)
-	if l.Column(engine.RoleRetryAfter).NotNull {
+	if l.Column(schema.RoleRetryAfter).NotNull {
 		// nullTime also stands for the invalid time 0000-00-00.
 		return fmt.Sprintf("(:floor IS NULL OR :floor = %s OR %s)", nullTime, beyond)
 	}
 	return fmt.Sprintf("(:floor IS NULL OR :floor = %s AND (%s IS NOT NULL OR %s IS NULL AND %s) OR :floor > %s AND (%s))", nullTime, at, at, id, nullTime, beyond)
 }
 
-func fromFloorID(l *engine.Layout, alias string) string {
-	return fmt.Sprintf("%s.%s >= %s", alias, l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id"))
+func fromFloorID(l *schema.Layout, alias string) string {
+	return fmt.Sprintf("%s.%s >= %s", alias, l.Q(schema.RoleID), l.In(schema.RoleID, ":floor_id"))
 }
 
 // fromTimedFloor is floorCondition for a :floor that is a valid time.
-func fromTimedFloor(l *engine.Layout, alias string) string {
-	at := alias + "." + l.Q(engine.RoleRetryAfter)
+func fromTimedFloor(l *schema.Layout, alias string) string {
+	at := alias + "." + l.Q(schema.RoleRetryAfter)
 	floor := fmt.Sprintf("TIMESTAMPADD(MICROSECOND, :floor, %s)", epoch)
-	if isTimestamp(l.Column(engine.RoleRetryAfter)) {
+	if isTimestamp(l.Column(schema.RoleRetryAfter)) {
 		floor = "FROM_UNIXTIME(:floor * 0.000001)"
 	}
 	return fmt.Sprintf("%s > %s OR %s = %s AND %s", at, floor, at, floor, fromFloorID(l, alias))
@@ -76,7 +76,7 @@ func fromTimedFloor(l *engine.Layout, alias string) string {
 
 // stopAtRangeEnd returns a hint that limits that walk to a page or two. MySQL checks for the end of the
 // range after each page, unless it pushes conditions down to the index. MariaDB has no such check.
-func stopAtRangeEnd(l *engine.Layout) string {
+func stopAtRangeEnd(l *schema.Layout) string {
 	if !supportsFloor(l) {
 		return ""
 	}
@@ -86,35 +86,35 @@ func stopAtRangeEnd(l *engine.Layout) string {
 // skipEmptyPriorities returns a condition that all the given rows meet, and that removes the empty ranges
 // above :priority. Its subquery reads the index backward, away from the dead entries of that priority.
 // MariaDB runs it before it chooses the ranges.
-func skipEmptyPriorities(l *engine.Layout, rows string) string {
-	if !supportsFloor(l) || !l.Has(engine.RolePriority) {
+func skipEmptyPriorities(l *schema.Layout, rows string) string {
+	if !supportsFloor(l) || !l.Has(schema.RolePriority) {
 		return ""
 	}
-	p := "t." + l.Q(engine.RolePriority)
+	p := "t." + l.Q(schema.RolePriority)
 	next := fmt.Sprintf("SELECT %s%s FROM %s WHERE %s AND %[2]s > :priority ORDER BY %[2]s LIMIT 1", stopAtRangeEnd(l), p, byClaimIndex(l), rows)
 	return fmt.Sprintf("(:floor_id IS NULL OR %s <= :priority OR %[1]s >= (%s)%s)", p, next, orNullPriority(l))
 }
 
 // orNullPriority returns the further alternative that the priority of t is NULL, or "" if it cannot be.
-func orNullPriority(l *engine.Layout) string {
-	if l.Column(engine.RolePriority).NotNull {
+func orNullPriority(l *schema.Layout) string {
+	if l.Column(schema.RolePriority).NotNull {
 		return ""
 	}
-	return " OR t." + l.Q(engine.RolePriority) + " IS NULL"
+	return " OR t." + l.Q(schema.RolePriority) + " IS NULL"
 }
 
 // floors is the argument :floors. It stands for the condition that a row t is not before the floor of its
 // priority, if that has one. The server builds ranges only from constants, so each floor has its own term.
 type floors struct {
-	l         *engine.Layout
-	positions []engine.Args
+	l         *schema.Layout
+	positions []schema.Args
 }
 
 // Floors implements schema.FloorsEncoder.
-func (dialect) Floors(l *engine.Layout, positions []engine.Args) any { return floors{l, positions} }
+func (dialect) Floors(l *schema.Layout, positions []schema.Args) any { return floors{l, positions} }
 
 func (f floors) writeTo(b *builder) error {
-	priority := "t." + f.l.Q(engine.RolePriority)
+	priority := "t." + f.l.Q(schema.RolePriority)
 	var listed list
 	for _, position := range f.positions {
 		if err := writeNamed(b, priority+" = :priority AND "+f.condition(position)+" OR ", position); err != nil {
@@ -122,21 +122,21 @@ func (f floors) writeTo(b *builder) error {
 		}
 		listed = append(listed, position["priority"])
 	}
-	return writeNamed(b, priority+" NOT IN :listed"+orNullPriority(f.l), engine.Args{"listed": listed})
+	return writeNamed(b, priority+" NOT IN :listed"+orNullPriority(f.l), schema.Args{"listed": listed})
 }
 
 // condition returns the floorCondition of a position. The server plans every term for each claim, so a usual
 // position omits the cases that cannot apply.
-func (f floors) condition(position engine.Args) string {
-	if !f.l.Has(engine.RoleRetryAfter) || position["floor"] == int64(math.MinInt64) {
+func (f floors) condition(position schema.Args) string {
+	if !f.l.Has(schema.RoleRetryAfter) || position["floor"] == int64(math.MinInt64) {
 		return floorCondition(f.l, "t")
 	}
 	return "(" + fromTimedFloor(f.l, "t") + ")"
 }
 
 // writeNamed writes an expression that has named parameters.
-func writeNamed(b *builder, expression string, args engine.Args) error {
-	text, values, err := engine.Bind(dialect{}, expression, args)
+func writeNamed(b *builder, expression string, args schema.Args) error {
+	text, values, err := schema.Bind(dialect{}, expression, args)
 	if err != nil {
 		return err
 	}

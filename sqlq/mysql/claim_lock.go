@@ -6,7 +6,8 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file locks the rows that a claim finds, in the way that suits the server.
@@ -20,7 +21,7 @@ const snapshotIsolation = "innodb_snapshot_isolation"
 const earlySubqueries = "expensive_subquery_limit = 4294967295"
 
 // ForServer implements schema.ClaimAdapter.
-func (d dialect) ForServer(ctx context.Context, db engine.Execer) (engine.Dialect, error) {
+func (d dialect) ForServer(ctx context.Context, db driver.Execer) (schema.Dialect, error) {
 	vars, err := readVariables(ctx, db)
 	if err != nil || !vars.mariadb() {
 		return d, err
@@ -34,7 +35,7 @@ func (d dialect) ForServer(ctx context.Context, db engine.Execer) (engine.Dialec
 
 // lockDue is like selectDue, but locks the rows and skips those that are locked. It returns a whole
 // statement. MariaDB's locking scans read the row of each dead index entry, so its leases avoid them.
-func (d dialect) lockDue(l *engine.Layout, limit, also string, exprs ...string) string {
+func (d dialect) lockDue(l *schema.Layout, limit, also string, exprs ...string) string {
 	if d.mariaDBSettings == "" { // on MySQL, skipEmptyPriorities would only repeat the ranges of every floor
 		return selectDue(l, limit, also, exprs...) + skipLocked
 	}
@@ -50,11 +51,11 @@ func (d dialect) lockDue(l *engine.Layout, limit, also string, exprs ...string) 
 
 // lockByID scans the claim index without locks, and tries to lock each row that it finds by its id. The scan
 // sees a snapshot, so the outer query checks and reads the current version of each locked row.
-func lockByID(l *engine.Layout, limit, rows string, exprs []string) string {
-	id := l.Q(engine.RoleID)
+func lockByID(l *schema.Layout, limit, rows string, exprs []string) string {
+	id := l.Q(schema.RoleID)
 	claimable := where("e."+id+" = t."+id, l.Mine("e"), due(l, "e"), unleased(l, "e"))
 	locked := fmt.Sprintf("(SELECT 1 FROM %s AS e FORCE INDEX FOR JOIN (%s) WHERE %s LIMIT 1%s) IS NOT NULL",
-		l.Ref(), quote(l.Column(engine.RoleID).Index), claimable, skipLocked)
+		l.Ref(), quote(l.Column(schema.RoleID).Index), claimable, skipLocked)
 	ids := inClaimOrder(l, limit, where(rows, locked), "t."+id+" AS settle_id")
 	return selectListed(l, ids, strings.Join(exprs, ", "), skipLocked)
 }

@@ -5,13 +5,14 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file reads the indexes, constraints, triggers and privileges that involve a column.
 
 // HasIndexOn reports whether one index has all the columns. Every index implies the primary key.
-func (dialect) HasIndexOn(ctx context.Context, ex engine.Execer, l *engine.Layout, columns ...string) (bool, error) {
+func (dialect) HasIndexOn(ctx context.Context, ex driver.Execer, l *schema.Layout, columns ...string) (bool, error) {
 	all, err := indexesOf(ctx, ex, l.Place(), l.Name)
 	var primary []foundColumn
 	if len(all) > 0 && all[0].name == "PRIMARY" {
@@ -30,7 +31,7 @@ func (dialect) HasIndexOn(ctx context.Context, ex engine.Execer, l *engine.Layou
 
 // HasPurgeIndex returns false. CreateTable adds no index to an existing table, and an index without a
 // condition may be the application's own.
-func (dialect) HasPurgeIndex(context.Context, engine.Execer, *engine.Layout, string) (bool, error) {
+func (dialect) HasPurgeIndex(context.Context, driver.Execer, *schema.Layout, string) (bool, error) {
 	return false, nil
 }
 
@@ -44,7 +45,7 @@ const restrictedSQL = `SELECT 1 FROM information_schema.COLUMNS
 
 // RestrictsUpdate reports whether the server may reject an update of the column. It misses the triggers
 // and constraints that the account may not see.
-func (dialect) RestrictsUpdate(ctx context.Context, ex engine.Execer, l *engine.Layout, column string) (bool, error) {
+func (dialect) RestrictsUpdate(ctx context.Context, ex driver.Execer, l *schema.Layout, column string) (bool, error) {
 	var home any
 	if l.Place() != "" {
 		home = l.Place()
@@ -61,5 +62,5 @@ func (dialect) RestrictsUpdate(ctx context.Context, ex engine.Execer, l *engine.
 	if denied(err) {
 		return false, nil
 	}
-	return slices.ContainsFunc(parseChecks(text), func(c engine.Check) bool { return slices.Contains(c.Columns, column) && !c.OnlyValidatesJSON() }), err
+	return slices.ContainsFunc(parseChecks(text), func(c schema.Check) bool { return slices.Contains(c.Columns, column) && !c.OnlyValidatesJSON() }), err
 }

@@ -7,20 +7,21 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// dialect implements engine.Server with SQL that both MySQL and MariaDB accept. It is an immutable
+// dialect implements schema.Server with SQL that both MySQL and MariaDB accept. It is an immutable
 // value.
 type dialect struct {
-	engine.Plain
+	schema.Plain
 	database       string // the DSN's database; empty if unknown
 	shortLockWaits bool   // lock waits time out after a second
 
 	mariaDBSettings string // set only by [dialect.ForServer], whose claims then need MariaDB
 }
 
-var _ engine.Server = dialect{}
+var _ schema.Server = dialect{}
 
 func (dialect) Name() string { return "mysql" }
 
@@ -46,43 +47,43 @@ const onUpdate = " on update"
 const unsigned = " unsigned"
 
 // kindOf returns the kind of value that a column holds.
-func kindOf(c engine.Column) engine.Kind {
+func kindOf(c schema.Column) schema.Kind {
 	name, _, _ := strings.Cut(c.Type, " ")
 	switch name {
 	case "bigint", "int", "mediumint", "smallint", "tinyint":
-		return engine.KindInteger
+		return schema.KindInteger
 	case "varchar", "char", "text", "tinytext", "mediumtext", "longtext":
-		return engine.KindText
+		return schema.KindText
 	case "varbinary", "binary", "blob", "tinyblob", "mediumblob", "longblob":
-		return engine.KindBytes
+		return schema.KindBytes
 	case "json":
-		return engine.KindJSON
+		return schema.KindJSON
 	case "datetime", "timestamp":
-		return engine.KindTime
+		return schema.KindTime
 	case "uuid":
-		return engine.KindUUID
+		return schema.KindUUID
 	}
-	return engine.KindOther
+	return schema.KindOther
 }
 
-func isTimestamp(c engine.Column) bool { return strings.HasPrefix(c.Type, "timestamp") }
+func isTimestamp(c schema.Column) bool { return strings.HasPrefix(c.Type, "timestamp") }
 
-func isUnsigned(c engine.Column) bool { return strings.Contains(c.Type, unsigned) }
+func isUnsigned(c schema.Column) bool { return strings.Contains(c.Type, unsigned) }
 
 // now returns the database's time at the start of the statement. A DATETIME holds UTC. A TIMESTAMP is
 // an instant, which a session reads and writes in its time zone.
-func now(c engine.Column) string {
+func now(c schema.Column) string {
 	if isTimestamp(c) {
 		return "NOW(6)"
 	}
 	return "UTC_TIMESTAMP(6)"
 }
 
-func (dialect) Now(c engine.Column) string { return now(c) }
+func (dialect) Now(c schema.Column) string { return now(c) }
 
 // Later rounds up to the column's precision. MySQL would round to the nearest value, and MariaDB
 // would truncate.
-func (dialect) Later(c engine.Column, micros string) string {
+func (dialect) Later(c schema.Column, micros string) string {
 	at := fmt.Sprintf("(%s + INTERVAL (%s) MICROSECOND)", now(c), micros)
 	if g := resolution(c); g > 1 {
 		at = fmt.Sprintf("(%s + INTERVAL (%s + %d) MICROSECOND)", now(c), micros, g-1)
@@ -95,7 +96,7 @@ func (dialect) Later(c engine.Column, micros string) string {
 }
 
 // Epoch returns the start of 1970 as a DATETIME. The range of a TIMESTAMP is too short.
-func (dialect) Epoch(c engine.Column) string {
+func (dialect) Epoch(c schema.Column) string {
 	if isTimestamp(c) {
 		return ""
 	}
@@ -108,7 +109,7 @@ func (dialect) AddHours(time string, hours int) string {
 }
 
 // resolution returns the smallest step of a time column, in microseconds.
-func resolution(c engine.Column) int64 {
+func resolution(c schema.Column) int64 {
 	g := int64(1)
 	for d := c.Digits; d < 6; d++ {
 		g *= 10
@@ -121,52 +122,52 @@ const nullTime = "-9223372036854775808"
 
 const epoch = "'1970-01-01 00:00:00'"
 
-// Out implements engine.Dialect.
-func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
+// Out implements schema.Dialect.
+func (dialect) Out(r schema.Role, c schema.Column, ref string) string {
 	k := c.Kind
 	switch r {
-	case engine.RoleAttempt:
-		return "CAST(" + clampAttempt(ref, engine.MaxAttempt) + " AS SIGNED)"
-	case engine.RoleRetryAfter, engine.RoleCreatedAt, engine.RoleExpiresAt:
+	case schema.RoleAttempt:
+		return "CAST(" + clampAttempt(ref, schema.MaxAttempt) + " AS SIGNED)"
+	case schema.RoleRetryAfter, schema.RoleCreatedAt, schema.RoleExpiresAt:
 		if isTimestamp(c) {
 			return fmt.Sprintf("COALESCE(CAST(UNIX_TIMESTAMP(%s) * 1000000 AS SIGNED), %s)", ref, nullTime)
 		}
 		return fmt.Sprintf("COALESCE(TIMESTAMPDIFF(MICROSECOND, %s, %s), %s)", epoch, ref, nullTime)
-	case engine.RoleLockedUntil:
+	case schema.RoleLockedUntil:
 		return "CAST(" + ref + " AS CHAR)"
-	case engine.RolePayload, engine.RoleHeaders:
+	case schema.RolePayload, schema.RoleHeaders:
 		return ref
 	}
 	switch {
-	case r == engine.RoleID && (k == engine.KindBytes || k == engine.KindInteger):
+	case r == schema.RoleID && (k == schema.KindBytes || k == schema.KindInteger):
 		return ref
-	case k == engine.KindInteger && isUnsigned(c):
+	case k == schema.KindInteger && isUnsigned(c):
 		return "CAST(" + ref + " AS SIGNED)"
-	case k == engine.KindInteger, k == engine.KindText:
+	case k == schema.KindInteger, k == schema.KindText:
 		return ref
 	}
 	return "CAST(" + ref + " AS CHAR)"
 }
 
-// In implements engine.Dialect. A constant takes the type of the column that it is compared with. A
+// In implements schema.Dialect. A constant takes the type of the column that it is compared with. A
 // per-row value has its own type, so it is converted to the column's.
-func (dialect) In(r engine.Role, c engine.Column, param string) string {
-	perRow := strings.HasPrefix(param, engine.PerRow(""))
+func (dialect) In(r schema.Role, c schema.Column, param string) string {
+	perRow := strings.HasPrefix(param, schema.PerRow(""))
 	switch k := c.Kind; {
-	case r == engine.RoleID && k == engine.KindBytes && perRow:
+	case r == schema.RoleID && k == schema.KindBytes && perRow:
 		return "FROM_BASE64(" + param + ")"
-	case r == engine.RoleID && k == engine.KindText && perRow:
+	case r == schema.RoleID && k == schema.KindText && perRow:
 		return collated(c, param)
-	case r == engine.RoleID && k == engine.KindUUID && perRow:
+	case r == schema.RoleID && k == schema.KindUUID && perRow:
 		return "CAST(" + param + " AS UUID)"
-	case k == engine.KindTime && perRow:
+	case k == schema.KindTime && perRow:
 		return "CAST(" + param + " AS DATETIME(6))"
 	}
 	return param
 }
 
 // collated converts a text to the collation of a column, if the column has one.
-func collated(c engine.Column, text string) string {
+func collated(c schema.Column, text string) string {
 	if c.Collation == "" {
 		return text
 	}
@@ -179,8 +180,8 @@ func clampAttempt(ref string, most int) string {
 	return fmt.Sprintf("LEAST(GREATEST(COALESCE(%s, 1), 1), %d)", ref, most)
 }
 
-func (dialect) NextAttempt(c engine.Column, ref string) string {
-	most := engine.MaxAttempt
+func (dialect) NextAttempt(c schema.Column, ref string) string {
+	most := schema.MaxAttempt
 	name, _, _ := strings.Cut(c.Type, " ")
 	if bits, ok := map[string]int{"tinyint": 8, "smallint": 16, "mediumint": 24}[name]; ok {
 		if !isUnsigned(c) {
@@ -205,7 +206,7 @@ const datetimeLayout = "2006-01-02 15:04:05.999999"
 
 // Advance rounds up to the column's precision, so that the stored token equals the one that is
 // compared later, and no lease is shortened.
-func (dialect) Advance(c engine.Column, token any, by time.Duration) any {
+func (dialect) Advance(c schema.Column, token any, by time.Duration) any {
 	text, _ := token.(string)
 	at, err := time.Parse(datetimeLayout, text)
 	if err != nil {
@@ -215,9 +216,9 @@ func (dialect) Advance(c engine.Column, token any, by time.Duration) any {
 	return at.Add(by + unit - 1).Truncate(unit).Format(datetimeLayout)
 }
 
-// Body implements engine.Dialect.
-func (dialect) Body(c engine.Column, body []byte) any {
-	if c.Kind != engine.KindBytes {
+// Body implements schema.Dialect.
+func (dialect) Body(c schema.Column, body []byte) any {
+	if c.Kind != schema.KindBytes {
 		return string(body)
 	}
 	if body == nil {
@@ -226,39 +227,39 @@ func (dialect) Body(c engine.Column, body []byte) any {
 	return body
 }
 
-func (dialect) TakesID(c engine.Column) bool { return c.Kind == engine.KindText }
+func (dialect) TakesID(c schema.Column) bool { return c.Kind == schema.KindText }
 
-// Unusable implements engine.Dialect.
-func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
+// Unusable implements schema.Dialect.
+func (dialect) Unusable(r schema.Role, c schema.Column) (reason, fix string) {
 	name, _, _ := strings.Cut(c.Type, " ")
 	has := fmt.Sprintf("has the type %s", name)
 	k := c.Kind
 	switch r {
-	case engine.RoleAttempt, engine.RolePriority, engine.RoleSnoozes:
-		if k != engine.KindInteger {
+	case schema.RoleAttempt, schema.RolePriority, schema.RoleSnoozes:
+		if k != schema.KindInteger {
 			return has + ", but must be an integer", "use smallint, int or bigint"
 		}
-	case engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleCreatedAt, engine.RoleExpiresAt:
-		if k != engine.KindTime {
+	case schema.RoleRetryAfter, schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleCreatedAt, schema.RoleExpiresAt:
+		if k != schema.KindTime {
 			return has + ", but must be a timestamp", "use datetime(6)"
 		}
 		if strings.Contains(c.Type, onUpdate) {
 			return "changes automatically on every update", "declare it without ON UPDATE CURRENT_TIMESTAMP"
 		}
-	case engine.RolePayload:
-		if k != engine.KindBytes && k != engine.KindText && k != engine.KindJSON {
+	case schema.RolePayload:
+		if k != schema.KindBytes && k != schema.KindText && k != schema.KindJSON {
 			return has + ", which cannot store a payload", "use longblob, longtext or json"
 		}
-	case engine.RoleHeaders:
-		if k != engine.KindText && k != engine.KindJSON {
+	case schema.RoleHeaders:
+		if k != schema.KindText && k != schema.KindJSON {
 			return has + ", but must store a JSON object", "use json or text"
 		}
-	case engine.RoleCause:
-		if k != engine.KindText {
+	case schema.RoleCause:
+		if k != schema.KindText {
 			return has + ", but must store text", "use text"
 		}
-	case engine.RoleID:
-		if k != engine.KindInteger && k != engine.KindText && k != engine.KindBytes && k != engine.KindUUID {
+	case schema.RoleID:
+		if k != schema.KindInteger && k != schema.KindText && k != schema.KindBytes && k != schema.KindUUID {
 			return has + ", which cannot identify rows exactly", "use bigint, binary(16), uuid or varchar"
 		}
 	}
@@ -267,8 +268,8 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 
 func (dialect) Refuses(sqlq.Form) (reason, fix string) { return "", "" }
 
-// Prepare implements engine.Dialect: the server parses the statement.
-func (dialect) Prepare(ctx context.Context, db engine.Execer, sql string, _ []any) error {
+// Prepare implements schema.Dialect: the server parses the statement.
+func (dialect) Prepare(ctx context.Context, db driver.Execer, sql string, _ []any) error {
 	p, ok := db.(*pool)
 	if !ok {
 		return nil

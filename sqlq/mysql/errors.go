@@ -10,7 +10,7 @@ import (
 	mysqldriver "github.com/go-sql-driver/mysql"
 
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file classifies the errors of the server and the driver.
@@ -125,26 +125,26 @@ var namedObject = regexp.MustCompile("(?i)\\b(constraint|column|trigger) [`'\"](
 // any text.
 var duplicateKey = regexp.MustCompile("(?s)^Duplicate entry '.*' for key '([^']+)'$")
 
-// Answer implements engine.Dialect.
-func (dialect) Answer(err error) (engine.Answer, string) {
+// Answer implements schema.Dialect.
+func (dialect) Answer(err error) (schema.Answer, string) {
 	if errors.Is(err, mysqldriver.ErrPktTooLarge) {
-		return engine.Refused, "max_allowed_packet"
+		return schema.Refused, "max_allowed_packet"
 	}
 	if isHandshakeError(err) {
-		return engine.SetUp, ""
+		return schema.SetUp, ""
 	}
 	var e *mysqldriver.MySQLError
 	if !errors.As(err, &e) || errors.Is(err, errTxEnded) {
-		return engine.Away, ""
+		return schema.Away, ""
 	}
 	a := classifyNumber(e.Number)
 	if isSystemError(e) {
-		a = engine.Away
+		a = schema.Away
 	}
 	var c *connectError
 	if errors.As(err, &c) { // no statement was rejected
-		if a == engine.Refused {
-			a = engine.SetUp
+		if a == schema.Refused {
+			a = schema.SetUp
 		}
 		return a, ""
 	}
@@ -165,7 +165,7 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 }
 
 // classifyNumber classifies an error by its number alone.
-func classifyNumber(number uint16) engine.Answer {
+func classifyNumber(number uint16) schema.Answer {
 	switch number {
 	case erServerShutdown, erErrorDuringCommit, erLockWaitTimeout, erDeadlock, erReadOnly, erQueryInterrupted, erReadOnlyTx, erReadOnlyMode, erConnectionKilled,
 		erNoIndex, erTableFull, erDiskFull, erOutOfMemory, erOutOfSortMemory, erOutOfResources, erTimeout,
@@ -174,16 +174,16 @@ func classifyNumber(number uint16) engine.Answer {
 		erCannotOpen, erCannotRead, erCannotWrite, erEngine, erDamagedFile, erNoNewThread, erNetRead, erNetReadTimeout, erNetWrite, erNetWriteTimeout, erTooManyPrepared,
 		erEngineReadOnly, erSchemaReadOnly, erEngineMemory, erNoMemory, erHoldTimeout, erHoldKilled, erHoldFailed, erGroupStops,
 		erUnknown, erGroupSync, erGroupWaitBefore, erGroupWaitCommit:
-		return engine.Away
+		return schema.Away
 	case erTooManyConns, erUserLimit, erUserConnections,
 		erAccessDenied, erNoPassword, erHostDenied, erHostBlocked, erPasswordExpired, erPasswordIsOld, erAccountLocked, erAccountIsLocked, erAccountBlocked, erUserIsBlocked,
 		erDatabaseDenied, erNoDatabase, erUnknownDatabase, erCommandDenied, erColumnDenied, erNoTable, erNoColumn, erNoPrivilege, erStatementBinlog, erNotEncrypted, erOtherServer:
-		return engine.SetUp
+		return schema.SetUp
 	}
 	if isProxyError(number) {
-		return engine.Away
+		return schema.Away
 	}
-	return engine.Refused
+	return schema.Refused
 }
 
 // rowErrors are the errors about a value whose SQLSTATE does not say so.
@@ -196,7 +196,7 @@ var rowErrors = []uint16{
 	erCheckViolated, erMariaCheck,
 }
 
-// AboutRow implements [engine.RowErrors].
+// AboutRow implements [schema.RowErrors].
 func (dialect) AboutRow(err error) bool {
 	var e *mysqldriver.MySQLError
 	if !errors.As(err, &e) {
@@ -267,5 +267,5 @@ func (e *connectError) Unwrap() error { return e.error }
 // rejectsRow reports whether err is caused by one row.
 func (d dialect) rejectsRow(err error) bool {
 	a, _ := d.Answer(err)
-	return a == engine.Refused
+	return a == schema.Refused
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Errors caused by a cluster, an idle timeout or overload mean that the server is unavailable. They
@@ -24,7 +24,7 @@ func TestAnswer_ServerUnavailable(t *testing.T) {
 		erTooManyPrepared, erHoldTimeout, erGroupStops, erSchemaReadOnly, 2013, 9001, 9501,
 	} {
 		a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: n})
-		assert.Equal(t, engine.Away, a, n)
+		assert.Equal(t, schema.Away, a, n)
 	}
 	_, reason := dialect{}.Answer(&mysqldriver.MySQLError{Number: erInactive})
 	assert.Empty(t, reason, "a closed connection is not a reply to a statement")
@@ -37,19 +37,19 @@ func TestAnswer_FullDisk(t *testing.T) {
 	file := [5]byte([]byte("HY000"))
 	for _, n := range []uint16{1, 3, 5, 20, 23, erDiskFull, erCannotWrite, erEngine, erDamagedFile, erTableFull} {
 		a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: n, SQLState: file})
-		assert.Equal(t, engine.Away, a, n)
+		assert.Equal(t, schema.Away, a, n)
 	}
 	a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: 3, SQLState: [5]byte([]byte(userDefinedState))})
-	assert.Equal(t, engine.Refused, a)
+	assert.Equal(t, schema.Refused, a)
 }
 
 // A login error is never blamed on a row, even if its number is unknown.
 func TestAnswer_LoginErrors(t *testing.T) {
 	services.Extended(t)
-	for n, want := range map[uint16]engine.Answer{
-		erAccessDenied: engine.SetUp, erHostBlocked: engine.SetUp, erAccountLocked: engine.SetUp, erAccountBlocked: engine.SetUp, erUserIsBlocked: engine.SetUp, 3159: engine.SetUp,
-		erTooManyConns: engine.SetUp, erUserConnections: engine.SetUp, erUserLimit: engine.SetUp,
-		erServerShutdown: engine.Away, erNewAbortingConnection: engine.Away, erOffline: engine.Away, 2003: engine.Away,
+	for n, want := range map[uint16]schema.Answer{
+		erAccessDenied: schema.SetUp, erHostBlocked: schema.SetUp, erAccountLocked: schema.SetUp, erAccountBlocked: schema.SetUp, erUserIsBlocked: schema.SetUp, 3159: schema.SetUp,
+		erTooManyConns: schema.SetUp, erUserConnections: schema.SetUp, erUserLimit: schema.SetUp,
+		erServerShutdown: schema.Away, erNewAbortingConnection: schema.Away, erOffline: schema.Away, 2003: schema.Away,
 	} {
 		answer, reason := dialect{}.Answer(&connectError{&mysqldriver.MySQLError{Number: n}})
 		assert.Equal(t, want, answer, n)
@@ -66,7 +66,7 @@ func TestExplain_LoginSettingsAreConfigErrors(t *testing.T) {
 		&tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}}, mysqldriver.ErrNoTLS, mysqldriver.ErrCleartextPassword, mysqldriver.ErrUnknownPlugin,
 	} {
 		answer, _ := dialect{}.Answer(&connectError{err})
-		assert.Equal(t, engine.SetUp, answer, err)
+		assert.Equal(t, schema.SetUp, answer, err)
 		var config *settle.ConfigError
 		require.ErrorAs(t, dialect{}.Explain("jobs", &connectError{err}), &config, err)
 	}
@@ -87,8 +87,8 @@ func TestWrap_SharesOneConnectionBudget(t *testing.T) {
 
 func TestAGeneratedColumnIsNotWidened(t *testing.T) {
 	services.Extended(t)
-	c := engine.Column{Name: "msg_key", Kind: engine.KindText, Length: 20, ReadOnly: true}
-	assert.Empty(t, dialect{}.Widen(&engine.Table{}, engine.RoleKey, c))
+	c := schema.Column{Name: "msg_key", Kind: schema.KindText, Length: 20, ReadOnly: true}
+	assert.Empty(t, dialect{}.Widen(&schema.Table{}, schema.RoleKey, c))
 	c.ReadOnly = false
-	assert.NotEmpty(t, dialect{}.Widen(&engine.Table{}, engine.RoleKey, c))
+	assert.NotEmpty(t, dialect{}.Widen(&schema.Table{}, schema.RoleKey, c))
 }

@@ -3,14 +3,14 @@ package mysql
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"errors"
 	"strconv"
 	"strings"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file sends statements and reads their results.
@@ -40,7 +40,7 @@ func (s sender) execResult(ctx context.Context, text string, args []any) (sql.Re
 }
 
 func (s sender) execEach(ctx context.Context, all []statement) (result sql.Result, err error) {
-	result = driver.RowsAffected(0)
+	result = sqldriver.RowsAffected(0)
 	for _, one := range all {
 		if result, err = s.ExecContext(ctx, one.text, one.params...); err != nil {
 			return nil, err
@@ -51,7 +51,7 @@ func (s sender) execEach(ctx context.Context, all []statement) (result sql.Resul
 
 // query returns the first result set of a text's statements. The later statements have run once the
 // rows are closed.
-func (s sender) query(ctx context.Context, text string, args []any) (engine.Rows, error) {
+func (s sender) query(ctx context.Context, text string, args []any) (driver.Rows, error) {
 	all, err := s.statements(ctx, text, args)
 	if err != nil {
 		return nil, err
@@ -156,7 +156,7 @@ func (r *rows) Close() error {
 }
 
 // runEach runs the statements of head and then steps, with a round trip for each.
-func runEach(ctx context.Context, q sender, head []string, steps []engine.Step) error {
+func runEach(ctx context.Context, q sender, head []string, steps []driver.Step) error {
 	for _, text := range head {
 		if _, err := q.ExecContext(ctx, text); err != nil {
 			return err
@@ -164,13 +164,13 @@ func runEach(ctx context.Context, q sender, head []string, steps []engine.Step) 
 	}
 	for i := range steps {
 		if err := runStep(ctx, q, &steps[i]); err != nil {
-			return &engine.StepError{Index: i, Err: err}
+			return &driver.StepError{Index: i, Err: err}
 		}
 	}
 	return nil
 }
 
-func runStep(ctx context.Context, q sender, s *engine.Step) error {
+func runStep(ctx context.Context, q sender, s *driver.Step) error {
 	if s.Rows == nil {
 		result, err := q.execResult(ctx, s.SQL, s.Args)
 		if err == nil {
@@ -189,7 +189,7 @@ func runStep(ctx context.Context, q sender, s *engine.Step) error {
 }
 
 // report passes the result of a statement without rows to its step.
-func report(s *engine.Step, affected, id int64) {
+func report(s *driver.Step, affected, id int64) {
 	if s.Touched != nil {
 		s.Touched(affected)
 	}
@@ -202,7 +202,7 @@ func report(s *engine.Step, affected, id int64) {
 type chunk struct {
 	texts []string
 	size  int
-	steps []*engine.Step // the steps that expect a result
+	steps []*driver.Step // the steps that expect a result
 	at    []int          // for each of those steps, its first index in texts
 	reads bool           // those steps read rows instead of counts
 	first int            // the index of the first step
@@ -213,14 +213,14 @@ type chunk struct {
 //
 // On Galera, COMMIT is a text of its own. After other statements in one text, it can report success
 // for a transaction that lost a conflict with another node.
-func (c *conn) sendChunks(ctx context.Context, head []string, steps []engine.Step) error {
+func (c *conn) sendChunks(ctx context.Context, head []string, steps []driver.Step) error {
 	galera := c.driverConn != nil && c.driverConn.galera
 	now := chunk{texts: head}
 	for i := range steps {
 		s := &steps[i]
 		texts, err := inline(s.SQL, s.Args)
 		if err != nil {
-			return &engine.StepError{Index: i, Err: errors.Join(errNotSent, err)}
+			return &driver.StepError{Index: i, Err: errors.Join(errNotSent, err)}
 		}
 		size := 0
 		for _, text := range texts {
@@ -256,13 +256,13 @@ func (c *conn) sendChunk(ctx context.Context, of *chunk) (err error) {
 		err = c.countChunk(ctx, text, of)
 	}
 	if err != nil {
-		return &engine.StepError{Index: of.first, Err: err}
+		return &driver.StepError{Index: of.first, Err: err}
 	}
 	return nil
 }
 
 // readChunk sends a text and passes each result set to its step.
-func (c *conn) readChunk(ctx context.Context, text string, steps []*engine.Step) error {
+func (c *conn) readChunk(ctx context.Context, text string, steps []*driver.Step) error {
 	found, err := c.c.QueryContext(ctx, text)
 	if err != nil {
 		return err
@@ -288,7 +288,7 @@ func (resultSet) Close() error { return nil }
 // countChunk sends a text and reports the affected rows of each step.
 func (c *conn) countChunk(ctx context.Context, text string, of *chunk) error {
 	return c.c.Raw(func(dc any) error {
-		result, err := dc.(driver.ExecerContext).ExecContext(ctx, text, nil)
+		result, err := dc.(sqldriver.ExecerContext).ExecContext(ctx, text, nil)
 		if err != nil || len(of.steps) == 0 {
 			return err
 		}

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 const (
@@ -184,12 +184,12 @@ func (f *failover) close() {
 // keepsReadOnly reports whether the pool of c lacks rejectReadOnly. The driver does not expose its
 // settings, so it tries a write in a read-only transaction. With rejectReadOnly the driver closes
 // the connection, and c takes another.
-func keepsReadOnly(ctx context.Context, c *conn, l *engine.Layout) (bool, error) {
+func keepsReadOnly(ctx context.Context, c *conn, l *schema.Layout) (bool, error) {
 	tx, err := c.c.BeginTx(ctx, &sql.TxOptions{ReadOnly: true})
 	if err != nil {
 		return false, err
 	}
-	_, err = tx.ExecContext(ctx, fmt.Sprintf("UPDATE %s SET %s = %[2]s WHERE 1 = 0", l.Ref(), l.Q(engine.RoleID)))
+	_, err = tx.ExecContext(ctx, fmt.Sprintf("UPDATE %s SET %s = %[2]s WHERE 1 = 0", l.Ref(), l.Q(schema.RoleID)))
 	_ = tx.Rollback() // it fails only on a closed connection
 	if errors.Is(err, driver.ErrBadConn) {
 		_ = c.c.Close()

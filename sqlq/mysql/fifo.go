@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file builds the claims of FIFO queues. A line is the rows of one key, or the whole queue if it
@@ -17,16 +17,16 @@ import (
 // guardSeconds is how long a claim waits for the guard.
 const guardSeconds = 10
 
-func (d dialect) addFIFO(l *engine.Layout, c *engine.Claim) {
+func (d dialect) addFIFO(l *schema.Layout, c *schema.Claim) {
 	group := "''"
-	if l.Has(engine.RoleGroup) {
+	if l.Has(schema.RoleGroup) {
 		group = ":group"
 	}
 	name := lockName(l, "fifo", fmt.Sprintf("CAST(%s AS BINARY), '/', CAST(%s AS BINARY)", literal(l.Name), group))
 	c.Guard = fmt.Sprintf("SELECT GET_LOCK(%s, %d)", name, guardSeconds)
 	c.Unguard = fmt.Sprintf("SELECT RELEASE_LOCK(%s)", name)
 	fields := strings.Join(claimedFields(l), ", ")
-	if !l.Has(engine.RoleKey) {
+	if !l.Has(schema.RoleKey) {
 		c.Rows = d.lockListed(l, pickLine(l), fields)
 		return
 	}
@@ -36,14 +36,14 @@ func (d dialect) addFIFO(l *engine.Layout, c *engine.Claim) {
 
 // lockListed locks the rows whose ids a query returns as settle_id, if they are still due and
 // unleased.
-func (d dialect) lockListed(l *engine.Layout, ids, fields string) string {
+func (d dialect) lockListed(l *schema.Layout, ids, fields string) string {
 	return d.withoutSnapshotCheck(selectListed(l, ids, fields, lockT+" SKIP LOCKED"))
 }
 
 // selectListed selects fields from the rows that lockListed describes.
-func selectListed(l *engine.Layout, ids, fields, locking string) string {
+func selectListed(l *schema.Layout, ids, fields, locking string) string {
 	return fmt.Sprintf("SELECT %s FROM (%s) AS s STRAIGHT_JOIN %s ON t.%s = s.settle_id WHERE %s%s",
-		fields, ids, byID(l), l.Q(engine.RoleID), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), locking)
+		fields, ids, byID(l), l.Q(schema.RoleID), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), locking)
 }
 
 // lockT locks only the rows of t. MySQL rejects a lock on a JSON table or a derived table. MariaDB
@@ -52,32 +52,32 @@ const lockT = " FOR UPDATE /*!80000 OF t */"
 
 // lineIdle returns the condition that no row of a line is in flight. It reads only the row whose
 // lease ends last. With EXISTS, MySQL reads the whole line and MariaDB the whole table.
-func lineIdle(l *engine.Layout, sameLine string) string {
+func lineIdle(l *schema.Layout, sameLine string) string {
 	over := func(until string) string {
-		return fmt.Sprintf("(%s > %s) IS NOT TRUE", until, now(l.Column(engine.RoleLockedUntil)))
+		return fmt.Sprintf("(%s > %s) IS NOT TRUE", until, now(l.Column(schema.RoleLockedUntil)))
 	}
 	rows := l.Mine("o")
-	if l.Has(engine.RoleProcessedAt) && l.Index.Held != "" {
+	if l.Has(schema.RoleProcessedAt) && l.Index.Held != "" {
 		// The index includes processed rows. Stop at the first row without an active lease, processed
 		// or not.
-		rows = fmt.Sprintf("(%s OR %s)", rows, over("o."+l.Q(engine.RoleLockedUntil)))
-		if l.Has(engine.RoleGroup) {
-			rows = where("o."+l.Q(engine.RoleGroup)+" = "+l.In(engine.RoleGroup, ":group"), rows)
+		rows = fmt.Sprintf("(%s OR %s)", rows, over("o."+l.Q(schema.RoleLockedUntil)))
+		if l.Has(schema.RoleGroup) {
+			rows = where("o."+l.Q(schema.RoleGroup)+" = "+l.In(schema.RoleGroup, ":group"), rows)
 		}
 	}
-	return over(firstOf(l, engine.RoleLockedUntil, l.Index.Held, where(rows, sameLine), listOf(l, "o.%s DESC", engine.RoleKey, engine.RoleLockedUntil)))
+	return over(firstOf(l, schema.RoleLockedUntil, l.Index.Held, where(rows, sameLine), listOf(l, "o.%s DESC", schema.RoleKey, schema.RoleLockedUntil)))
 }
 
 // lineHead returns a subquery for the id of the first row of a line.
-func lineHead(l *engine.Layout, sameLine string) string {
-	return firstOf(l, engine.RoleID, l.Index.Line, where(l.Mine("o"), sameLine), listOf(l, "o.%s", engine.RoleKey, engine.RoleRetryAfter, engine.RoleID))
+func lineHead(l *schema.Layout, sameLine string) string {
+	return firstOf(l, schema.RoleID, l.Index.Line, where(l.Mine("o"), sameLine), listOf(l, "o.%s", schema.RoleKey, schema.RoleRetryAfter, schema.RoleID))
 }
 
 // firstOf returns a subquery for a column of the first matching row o of a line. The servers stop at
 // that row only if the index is forced and the order starts with the key. Without the key, MySQL
 // sorts the whole line. With the group before the key, MariaDB does. This was measured on 9.7 and
 // 10.11.
-func firstOf(l *engine.Layout, column engine.Role, index, rows, by string) string {
+func firstOf(l *schema.Layout, column schema.Role, index, rows, by string) string {
 	table := l.Ref() + " AS o"
 	if index != "" {
 		table += " FORCE INDEX (" + quote(index) + ")"
@@ -86,7 +86,7 @@ func firstOf(l *engine.Layout, column engine.Role, index, rows, by string) strin
 }
 
 // listOf formats each of the columns that the table has, and joins them with commas.
-func listOf(l *engine.Layout, format string, columns ...engine.Role) string {
+func listOf(l *schema.Layout, format string, columns ...schema.Role) string {
 	var all []string
 	for _, r := range columns {
 		if l.Has(r) {
@@ -98,15 +98,15 @@ func listOf(l *engine.Layout, format string, columns ...engine.Role) string {
 
 // pickLine selects the head of a FIFO queue without keys, if no row is in flight. [selectListed]
 // decides whether that row can be claimed. If it cannot, the other rows wait.
-func pickLine(l *engine.Layout) string {
-	return fmt.Sprintf("SELECT t.%s AS settle_id FROM %s WHERE %s ORDER BY %s LIMIT 1", l.Q(engine.RoleID), byClaimIndex(l),
+func pickLine(l *schema.Layout) string {
+	return fmt.Sprintf("SELECT t.%s AS settle_id FROM %s WHERE %s ORDER BY %s LIMIT 1", l.Q(schema.RoleID), byClaimIndex(l),
 		where(l.Mine(""), due(l, "t"), lineIdle(l, "")), claimOrder(l, "t"))
 }
 
 // pickHeads selects, from the first :scan due rows, those that head an idle line or have no key.
-func pickHeads(l *engine.Layout) string {
-	id := l.Q(engine.RoleID)
-	key := l.Q(engine.RoleKey)
+func pickHeads(l *schema.Layout) string {
+	id := l.Q(schema.RoleID)
+	key := l.Q(schema.RoleKey)
 	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s WHERE %s ORDER BY %s LIMIT :scan",
 		id, key, byClaimIndex(l), where(l.Mine("t"), due(l, "t"), aboveFloor(l, "t"), unleased(l, "t")), claimOrder(l, "t"))
 	if l.Runs {
@@ -119,12 +119,12 @@ func pickHeads(l *engine.Layout) string {
 
 // pickRuns selects, from the first :scan due rows, the leading rows of each idle line whose head is
 // among them. A run ends before a row that another transaction has locked.
-func pickRuns(l *engine.Layout) string {
-	id := l.Q(engine.RoleID)
-	key := l.Q(engine.RoleKey)
+func pickRuns(l *schema.Layout) string {
+	id := l.Q(schema.RoleID)
+	key := l.Q(schema.RoleKey)
 	at := "0"
-	if l.Has(engine.RoleRetryAfter) {
-		at = "t." + l.Q(engine.RoleRetryAfter)
+	if l.Has(schema.RoleRetryAfter) {
+		at = "t." + l.Q(schema.RoleRetryAfter)
 	}
 	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line, %s AS at FROM %s WHERE %s ORDER BY %s LIMIT :scan",
 		id, key, at, byClaimIndex(l), where(l.Mine("t"), due(l, "t"), aboveFloor(l, "t"), unleased(l, "t")), claimOrder(l, "t"))
@@ -139,13 +139,13 @@ func pickRuns(l *engine.Layout) string {
 
 // pickKeys examines the head of every line. It is the fallback when the first due rows all belong to
 // keys with a row in flight.
-func pickKeys(l *engine.Layout) string {
-	id := l.Q(engine.RoleID)
-	key := l.Q(engine.RoleKey)
+func pickKeys(l *schema.Layout) string {
+	id := l.Q(schema.RoleID)
+	key := l.Q(schema.RoleKey)
 	// With GROUP BY on a prefix of the index, the servers jump from key to key. With DISTINCT they
 	// read every row.
 	lines := fmt.Sprintf("SELECT t.%s AS line FROM %s AS t WHERE %s GROUP BY %s", key, l.Ref(), where(l.Mine("t"), "t."+key+" IS NOT NULL"),
-		listOf(l, "t.%s", engine.RoleGroup, engine.RoleProcessedAt, engine.RoleKey))
+		listOf(l, "t.%s", schema.RoleGroup, schema.RoleProcessedAt, schema.RoleKey))
 	same := "o." + key + " = k.line"
 	heads := fmt.Sprintf("SELECT t.%s AS settle_id FROM (%s) AS k STRAIGHT_JOIN %s AS t ON t.%s = %s WHERE %s ORDER BY %s LIMIT :limit",
 		id, lines, l.Ref(), id, lineHead(l, same), where(due(l, "t"), unleased(l, "t"), lineIdle(l, same)), claimOrder(l, "t"))

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file finds out whether an empty list of triggers is complete. The server silently hides
@@ -18,7 +18,7 @@ var grantLine = regexp.MustCompile("^(GRANT|REVOKE) (.+?) ON (\\*|`[^`]+`|\"[^\"
 
 // seesTriggers reports whether the account is known to have the TRIGGER privilege on a table. It
 // uses SHOW GRANTS, because information_schema omits the privileges of roles.
-func seesTriggers(ctx context.Context, db engine.Execer, database, table string) bool {
+func seesTriggers(ctx context.Context, db driver.Execer, database, table string) bool {
 	rows, err := db.Query(ctx, "SHOW GRANTS")
 	if err != nil {
 		return false

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// handlerTx implements engine.Tx for a transaction that a handler also uses, as a *sql.Tx. It belongs
+// handlerTx implements driver.Tx for a transaction that a handler also uses, as a *sql.Tx. It belongs
 // to its conn until Commit or Rollback.
 type handlerTx struct {
 	c          *conn
@@ -31,7 +31,7 @@ var (
 	errTxBusy  = errors.New("the handler's transaction cannot be used; check that the handler closes the rows of every query")
 )
 
-func (c *conn) beginHandlerTx(ctx context.Context, first []engine.Step) (engine.Tx, error) {
+func (c *conn) beginHandlerTx(ctx context.Context, first []driver.Step) (driver.Tx, error) {
 	t := &handlerTx{c: c}
 	err := c.call(ctx, func() (err error) {
 		if c.noAutocommit { // an earlier query on c has begun a transaction
@@ -116,7 +116,7 @@ func (t *handlerTx) Exec(ctx context.Context, text string, args ...any) (n int64
 	return n, err
 }
 
-func (t *handlerTx) Query(ctx context.Context, text string, args ...any) (found engine.Rows, err error) {
+func (t *handlerTx) Query(ctx context.Context, text string, args ...any) (found driver.Rows, err error) {
 	err = t.run(ctx, func() error {
 		found, err = t.sender().query(ctx, text, args)
 		return err
@@ -124,7 +124,7 @@ func (t *handlerTx) Query(ctx context.Context, text string, args ...any) (found 
 	return found, err
 }
 
-func (t *handlerTx) Batch(ctx context.Context, steps []engine.Step) error {
+func (t *handlerTx) Batch(ctx context.Context, steps []driver.Step) error {
 	return t.run(ctx, func() error {
 		if err := runEach(ctx, t.sender(), nil, steps); err != nil || t.handedOut {
 			return err
@@ -135,7 +135,7 @@ func (t *handlerTx) Batch(ctx context.Context, steps []engine.Step) error {
 	})
 }
 
-func (t *handlerTx) Commit(ctx context.Context, last, after []engine.Step) error {
+func (t *handlerTx) Commit(ctx context.Context, last, after []driver.Step) error {
 	if err := t.Batch(ctx, last); err != nil {
 		return errors.Join(err, t.Rollback(ctx))
 	}
@@ -145,16 +145,16 @@ func (t *handlerTx) Commit(ctx context.Context, last, after []engine.Step) error
 	}
 	t.restoreAutocommit(ctx)
 	if err := runEach(ctx, t.c.sender(), nil, after); err != nil {
-		return &engine.AfterError{Err: err}
+		return &driver.AfterError{Err: err}
 	}
 	return nil
 }
 
-func (t *handlerTx) CommitOr(ctx context.Context, last []engine.Step, back string) (open bool, err error) {
-	return engine.CommitOr(ctx, t, last, back)
+func (t *handlerTx) CommitOr(ctx context.Context, last []driver.Step, back string) (open bool, err error) {
+	return driver.CommitOr(ctx, t, last, back)
 }
 
-// Spoiled implements engine.Tx. A failed statement does not abort the transaction.
+// Spoiled implements driver.Tx. A failed statement does not abort the transaction.
 func (t *handlerTx) Spoiled() bool { return false }
 
 // end commits or rolls back. The driver takes no context for that, so end aborts the connection when
@@ -167,7 +167,7 @@ func (t *handlerTx) end(ctx context.Context, how func() error) error {
 	return how()
 }
 
-// Rollback implements engine.Tx. It ignores the cancellation of ctx, because a connection with an
+// Rollback implements driver.Tx. It ignores the cancellation of ctx, because a connection with an
 // open transaction cannot be reused.
 func (t *handlerTx) Rollback(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
@@ -192,7 +192,7 @@ func (t *handlerTx) restoreAutocommit(ctx context.Context) {
 	}
 }
 
-// userTx adapts the caller's transaction to engine.Execer.
+// userTx adapts the caller's transaction to driver.Execer.
 type userTx struct{ to sender }
 
 func (t userTx) Exec(ctx context.Context, text string, args ...any) (int64, error) {
@@ -200,14 +200,14 @@ func (t userTx) Exec(ctx context.Context, text string, args ...any) (int64, erro
 	return n, explainSnapshotConflict(err)
 }
 
-func (t userTx) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+func (t userTx) Query(ctx context.Context, text string, args ...any) (driver.Rows, error) {
 	found, err := t.to.query(ctx, text, args)
 	return found, explainSnapshotConflict(err)
 }
 
-func (t userTx) Batch(ctx context.Context, steps []engine.Step) error {
+func (t userTx) Batch(ctx context.Context, steps []driver.Step) error {
 	err := runEach(ctx, t.to, nil, steps)
-	if at, ok := errors.AsType[*engine.StepError](err); ok {
+	if at, ok := errors.AsType[*driver.StepError](err); ok {
 		at.Err = explainSnapshotConflict(at.Err)
 	}
 	return err
@@ -222,4 +222,4 @@ func explainSnapshotConflict(err error) error {
 	return fmt.Errorf("%w; to avoid this conflict, begin the transaction at READ COMMITTED, or turn off %s", err, snapshotIsolation)
 }
 
-var _ engine.Tx = (*handlerTx)(nil)
+var _ driver.Tx = (*handlerTx)(nil)

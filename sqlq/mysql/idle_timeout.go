@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lets the server end a transaction whose client is lost. Even a text that includes its COMMIT
@@ -49,18 +49,18 @@ func (c *conn) beginLimited(idle time.Duration) []string {
 }
 
 // transactLimited runs steps in a transaction that has an idle limit.
-func (c *conn) transactLimited(ctx context.Context, steps []engine.Step) error {
+func (c *conn) transactLimited(ctx context.Context, steps []driver.Step) error {
 	return c.finish(ctx, c.beginLimited(c.pool.line.IdleTimeout(ctx)), steps, nil)
 }
 
 // BeginLimited is like Begin, but the server ends the session if the transaction is idle for too long.
 // The transaction is never a handler's.
-func (c *conn) BeginLimited(ctx context.Context, idle time.Duration, first ...engine.Step) (engine.Tx, error) {
+func (c *conn) BeginLimited(ctx context.Context, idle time.Duration, first ...driver.Step) (driver.Tx, error) {
 	return c.beginWith(ctx, c.beginLimited(idle), first)
 }
 
 // beginProbe begins the transaction of a start-up check, whose metadata locks would block a migration.
-func beginProbe(ctx context.Context, on engine.Conn) (engine.Tx, error) {
+func beginProbe(ctx context.Context, on driver.Conn) (driver.Tx, error) {
 	if c, ok := on.(*conn); ok {
 		return c.BeginLimited(ctx, admission.DefaultIdleTimeout)
 	}

@@ -7,20 +7,21 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file inserts many rows with one INSERT ... VALUES statement.
 
-var _ engine.SetDialect = dialect{}
+var _ schema.SetDialect = dialect{}
 
-// SetRules implements engine.SetDialect. Only InnoDB is known to undo a whole statement that fails,
+// SetRules implements schema.SetDialect. Only InnoDB is known to undo a whole statement that fails,
 // and to give its rows consecutive ids. A BEFORE INSERT trigger could change those ids, and they are
 // irregular if auto_increment_offset exceeds auto_increment_increment.
 //
 // A foreign key, a trigger or a unique index can make one row wait for another transaction. The
 // shortest lock timeout is a second, which is too long for a shared transaction.
-func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
+func (dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout) (schema.SetRules, error) {
 	home := databaseOf(l)
 	rows, err := db.Query(ctx, `SELECT CAST(@@max_allowed_packet AS SIGNED), @@auto_increment_offset <= @@auto_increment_increment,
 		(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND ENGINE = 'InnoDB'),
@@ -28,18 +29,18 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 		COUNT(*), COUNT(NULLIF(ACTION_TIMING, 'AFTER')) FROM information_schema.TRIGGERS
 		WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? AND EVENT_MANIPULATION = 'INSERT'`, home, l.Name, home, l.Name, home, l.Name)
 	if err != nil {
-		return engine.SetRules{}, err
+		return schema.SetRules{}, err
 	}
 	var packet, regularIDs, innoDB, foreignKeys, triggers, beforeTriggers int
 	if rows.Next() {
 		err = rows.Scan(&packet, &regularIDs, &innoDB, &foreignKeys, &triggers, &beforeTriggers)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || innoDB == 0 {
-		return engine.SetRules{Limit: "each message needs its own INSERT and each call its own commit, because the table is not InnoDB"}, err
+		return schema.SetRules{Limit: "each message needs its own INSERT and each call its own commit, because the table is not InnoDB"}, err
 	}
 	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
 	// The text is a few times the size of the values.
-	rules := engine.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2)}
+	rules := schema.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2)}
 	if err == nil && triggers == 0 && !seesTriggers(ctx, db, l.Place(), l.Name) {
 		rules.Limit = "calls share no commits and Enqueue inserts one row at a time, because the account cannot see the table's triggers; grant it TRIGGER on the table"
 		return rules, nil
@@ -54,26 +55,26 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 
 // mayConflict reports whether an index can make a row with a new id and no unique key wait for
 // another transaction.
-func mayConflict(l *engine.Layout, x foundIndex) bool {
+func mayConflict(l *schema.Layout, x foundIndex) bool {
 	return x.unique && !slices.ContainsFunc(x.columns, func(c foundColumn) bool {
 		return c.name != "" && (strings.EqualFold(c.name, l.ID) || strings.EqualFold(c.name, l.Unique))
 	})
 }
 
-// CompileSet implements engine.SetDialect.
-func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
-	tuple, names := engine.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
+// CompileSet implements schema.SetDialect.
+func (dialect) CompileSet(_ *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
+	tuple, names := schema.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
 	pieces := parseTemplate(tuple).pieces
 	text := row.Head() + " VALUES ?"
 	if form.IDs {
 		text = "DO LAST_INSERT_ID(0);\n" + text + ";\n" + selectSetIDs
 	}
-	return &engine.Set{Names: names, Steps: func(rows engine.SetRows) []engine.Step {
-		step := engine.Step{SQL: text, Args: []any{tuples{pieces, rows}}}
+	return &schema.Set{Names: names, Steps: func(rows schema.SetRows) []driver.Step {
+		step := driver.Step{SQL: text, Args: []any{tuples{pieces, rows}}}
 		if form.IDs {
-			step.Rows = func(found engine.Rows) error { return readSetIDs(found, rows) }
+			step.Rows = func(found driver.Rows) error { return readSetIDs(found, rows) }
 		}
-		return []engine.Step{step}
+		return []driver.Step{step}
 	}}
 }
 
@@ -82,7 +83,7 @@ const selectSetIDs = "SELECT LAST_INSERT_ID(), @@auto_increment_increment"
 
 // readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
 // statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
-func readSetIDs(found engine.Rows, rows engine.SetRows) error {
+func readSetIDs(found driver.Rows, rows schema.SetRows) error {
 	var first, increment uint64
 	if !found.Next() {
 		return nil
@@ -91,7 +92,7 @@ func readSetIDs(found engine.Rows, rows engine.SetRows) error {
 		return err
 	}
 	for i := range rows.Len {
-		rows.Report(i, engine.OnceDone, idValue(first+uint64(i)*increment))
+		rows.Report(i, schema.OnceDone, idValue(first+uint64(i)*increment))
 	}
 	return nil
 }
@@ -109,15 +110,15 @@ func idValue(id uint64) any {
 
 // StepsWithID returns steps that run an INSERT of one row and report its id. Unlike
 // LAST_INSERT_ID(), the server's reply also has an id that a trigger has set.
-func (dialect) StepsWithID(insert engine.Step, report func(id any)) []engine.Step {
+func (dialect) StepsWithID(insert driver.Step, report func(id any)) []driver.Step {
 	insert.InsertID = func(id uint64) { report(idValue(id)) }
-	return []engine.Step{{SQL: "DO LAST_INSERT_ID(0)"}, insert} // or the reply may repeat an earlier id
+	return []driver.Step{{SQL: "DO LAST_INSERT_ID(0)"}, insert} // or the reply may repeat an earlier id
 }
 
 // tuples is an argument that stands for all rows after VALUES.
 type tuples struct {
 	pieces []string // the text around the values of one row
-	rows   engine.SetRows
+	rows   schema.SetRows
 }
 
 func (t tuples) writeTo(b *builder) error {

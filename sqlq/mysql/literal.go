@@ -291,10 +291,10 @@ func appendBytes(out, b []byte) []byte {
 // literal returns a string literal.
 func literal(s string) string { return string(appendText(nil, s)) }
 
-// List implements engine.Dialect.
+// List implements schema.Dialect.
 func (dialect) List(values []any) any { return list(values) }
 
-// Pack implements engine.Server. It returns a JSON list of lists, which [rowsOf] reads.
+// Pack implements schema.Server. It returns a JSON list of lists, which [rowsOf] reads.
 func (dialect) Pack(rows [][]any) any {
 	var out strings.Builder
 	enc := json.NewEncoder(&out)

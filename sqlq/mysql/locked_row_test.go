@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // lateReportDB makes one batch wait until its context ends, like a lock that the server has not reported yet.
@@ -27,7 +28,7 @@ func (d *lateReportDB) Batch(ctx context.Context, steps []engine.Step) error {
 		return d.DB.Batch(ctx, steps)
 	}
 	<-ctx.Done()
-	return engine.Unsure(ctx.Err())
+	return driver.Unsure(ctx.Err())
 }
 
 // MySQL checks lock waits once a second, which can take longer than a short lease allows a try.

@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // restarting imitates a server restart between a commit and its reply, which cannot be timed on a
@@ -58,7 +59,7 @@ func unanswered(err error) error {
 	if err != nil {
 		return err
 	}
-	return engine.Unsure(io.ErrUnexpectedEOF)
+	return driver.Unsure(io.ErrUnexpectedEOF)
 }
 
 // After an outage the runtime retries only every few seconds. A committed ack must be recognized

@@ -6,7 +6,8 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Migrate creates the tables of the sets, and adds the columns and indexes that existing ones lack:
@@ -24,13 +25,13 @@ func (d *DB) Migrate(ctx context.Context, sets ...sqlq.Migrations) error {
 }
 
 // IndexState reports whether the table has an index of that name. A failed build leaves none.
-func (dialect) IndexState(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (exists, valid bool, err error) {
+func (dialect) IndexState(ctx context.Context, ex driver.Execer, t *schema.Table, i *schema.Index) (exists, valid bool, err error) {
 	exists, err = evaluate(ctx, ex, indexExists(t, i))
 	return exists, exists, err
 }
 
 // IsMarked reports whether a migration has added the column.
-func (dialect) IsMarked(ctx context.Context, ex engine.Execer, t *engine.Table, r engine.Role) (bool, error) {
+func (dialect) IsMarked(ctx context.Context, ex driver.Execer, t *schema.Table, r schema.Role) (bool, error) {
 	return evaluate(ctx, ex, columnIsMarked(t, r))
 }
 
@@ -46,7 +47,7 @@ const migrationSettings = "SET SESSION autocommit = 1, lock_wait_timeout = 1 /*M
 
 // TryMigration runs work under a named lock for the table, unless another session has that lock. It
 // then closes the connection, which discards the lock and the settings.
-func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, _ bool, work func(engine.Execer) error) (locked bool, err error) {
+func (dialect) TryMigration(ctx context.Context, db driver.DB, t *schema.Table, _ bool, work func(driver.Execer) error) (locked bool, err error) {
 	c, err := db.Conn(ctx)
 	if err != nil {
 		return false, err
@@ -69,7 +70,7 @@ func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, 
 
 // migrationLock returns an expression for the name of the table's lock, which all releases must share.
 // The name has checksums, because it is limited to 64 characters.
-func migrationLock(t *engine.Table) string {
+func migrationLock(t *schema.Table) string {
 	database := "DATABASE()"
 	if t.Schema != "" {
 		database = literal(t.Schema)
@@ -78,7 +79,7 @@ func migrationLock(t *engine.Table) string {
 }
 
 // evaluate returns the value of an SQL condition.
-func evaluate(ctx context.Context, ex engine.Execer, condition string) (bool, error) {
+func evaluate(ctx context.Context, ex driver.Execer, condition string) (bool, error) {
 	rows, err := ex.Query(ctx, "SELECT "+condition+" LIMIT 1")
 	if err != nil {
 		return false, err

@@ -79,6 +79,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // Options configures a [DB]. Zero values select the defaults.
@@ -124,7 +126,7 @@ type DB struct {
 	db     engine.Database
 	tx     engine.Database // for transactional handlers
 	killer killer
-	shared *engine.Shared
+	shared *database.Shared
 
 	failover   failover
 	overridden []string // warnings about DSN settings that Open replaced
@@ -253,8 +255,8 @@ func (o Options) check() (Options, error) {
 	return o, nil
 }
 
-func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
-	d.shared = &engine.Shared{}
+func (d *DB) setUp(o Options, claims *sql.DB, multi bool, databaseName string) {
+	d.shared = &database.Shared{}
 	own := &pool{db: claims, multi: multi, killer: &d.killer}
 	own.line = newLine(claims)
 	d.killer.pool = claims
@@ -263,12 +265,12 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 		lent.line = newLine(d.pool)
 	}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
-		at.Dialect = dialect{database: database}
+		at.Dialect = dialect{database: databaseName}
 		at.DB = p
 		at.Durable = p
 		at.Poll = o.Poll
 		at.Middleware = o.Middleware
-		at.Home = database
+		at.Home = databaseName
 		at.OnError = d.failover.observe
 		at.SessionsVary = o.IsolateCallers
 		at.Logger = o.Logger
@@ -278,7 +280,7 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 		p.binds = isWrapped(reflect.ValueOf(p.db))
 		p.overridden = d.overridden
 		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
-		at.Shared = func(context.Context) (*engine.Shared, error) { return d.shared, nil }
+		at.Shared = func(context.Context) (*database.Shared, error) { return d.shared, nil }
 	}
 }
 
@@ -295,7 +297,7 @@ func (d *DB) Database() *engine.Database { return &d.db }
 // HandlerTx begins a READ COMMITTED transaction on [DB.SQL] and runs the given steps in it. It is
 // for packages built on sqlq, such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	return engine.Lend[*sql.Tx](ctx, d.tx.DB, func(err error) bool { return errors.Is(err, errTxEnded) }, first...)
+	return consume.Lend[*sql.Tx](ctx, d.tx.DB, func(err error) bool { return errors.Is(err, errTxEnded) }, first...)
 }
 
 // HandlerRoom returns the connection budget of the pool that [DB.HandlerTx] uses.

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
 	"slices"
@@ -17,12 +17,13 @@ import (
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file adapts database/sql to the engine's DB, Conn and Tx. A batch is sent as one text if the
 // connection allows multiple statements, and otherwise one statement at a time.
 
-// pool implements engine.DB. A DB has two for its lifetime: one for consumers and publishers, and one
+// pool implements driver.DB. A DB has two for its lifetime: one for consumers and publishers, and one
 // for handlers' transactions.
 type pool struct {
 	db          *sql.DB
@@ -81,7 +82,7 @@ func (p *pool) Exec(ctx context.Context, text string, args ...any) (n int64, err
 	return n, err
 }
 
-func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+func (p *pool) Query(ctx context.Context, text string, args ...any) (driver.Rows, error) {
 	if p.isShared() {
 		c, err := p.take(ctx)
 		if err != nil {
@@ -108,7 +109,7 @@ func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows
 
 // namedRows is a result that has the names of its columns.
 type namedRows interface {
-	engine.Rows
+	driver.Rows
 	Columns() ([]string, error)
 }
 
@@ -130,9 +131,9 @@ func (r *pooledRows) Close() error {
 	return err
 }
 
-// Batch implements engine.DB. If a row is rejected in a multi-statement text, it sends the steps
+// Batch implements driver.DB. If a row is rejected in a multi-statement text, it sends the steps
 // again one by one to find the step that failed.
-func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
+func (p *pool) Batch(ctx context.Context, steps []driver.Step) error {
 	c, err := p.take(ctx)
 	if err != nil {
 		return err
@@ -156,7 +157,7 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	return errors.Join(err, c.close(err == nil))
 }
 
-func (p *pool) Conn(ctx context.Context) (engine.Conn, error) { return p.take(ctx) }
+func (p *pool) Conn(ctx context.Context) (driver.Conn, error) { return p.take(ctx) }
 
 func (p *pool) take(ctx context.Context) (*conn, error) {
 	use, err := p.line.Begin(ctx)
@@ -172,7 +173,7 @@ func (p *pool) take(ctx context.Context) (*conn, error) {
 	return c, nil
 }
 
-// conn implements engine.Conn. It holds a connection of its pool until Close. The fields that other
+// conn implements driver.Conn. It holds a connection of its pool until Close. The fields that other
 // goroutines use, as in Kill, are atomic.
 type conn struct {
 	pool       *pool
@@ -256,12 +257,12 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 		if errors.Is(err, mysqldriver.ErrPktTooLarge) || c.inAppTx { // nothing was sent, and the connection is intact
 			return err
 		}
-		var at *engine.StepError
+		var at *driver.StepError
 		begun := errors.As(err, &at) && at.Index > 0
 		if stale == 0 { // with rejectReadOnly, new connections to a read-only server fail the same way
 			maxStale = c.pool.db.Stats().OpenConnections + 1
 		}
-		if c.used || begun || stale == maxStale || !errors.Is(err, driver.ErrBadConn) {
+		if c.used || begun || stale == maxStale || !errors.Is(err, sqldriver.ErrBadConn) {
 			c.bad.Store(true)
 			if ctx.Err() != nil && c.id != 0 { // or the statement would keep running and keep its locks
 				if !c.pool.forHandlers { // on a full pool, the KILL needs this connection's place
@@ -288,7 +289,7 @@ func (c *conn) Exec(ctx context.Context, text string, args ...any) (n int64, err
 	return n, err
 }
 
-func (c *conn) Query(ctx context.Context, text string, args ...any) (found engine.Rows, err error) {
+func (c *conn) Query(ctx context.Context, text string, args ...any) (found driver.Rows, err error) {
 	err = c.call(ctx, func() error {
 		found, err = c.sender().query(ctx, text, args)
 		return err
@@ -296,10 +297,10 @@ func (c *conn) Query(ctx context.Context, text string, args ...any) (found engin
 	return found, err
 }
 
-func (c *conn) Batch(ctx context.Context, steps []engine.Step) error { return c.send(ctx, nil, steps) }
+func (c *conn) Batch(ctx context.Context, steps []driver.Step) error { return c.send(ctx, nil, steps) }
 
 // send runs the statements of head, and then steps.
-func (c *conn) send(ctx context.Context, head []string, steps []engine.Step) error {
+func (c *conn) send(ctx context.Context, head []string, steps []driver.Step) error {
 	return c.call(ctx, func() error {
 		head := head
 		if len(head) > 0 && c.noAutocommit { // an earlier query on c has begun a transaction
@@ -329,7 +330,7 @@ func (c *conn) closeOnCancel(ctx context.Context, do func(context.Context) error
 		return err
 	}
 	c.bad.Store(true)
-	var at *engine.StepError
+	var at *driver.StepError
 	if errors.As(err, &at) && errorNumber(err) == 0 { // the driver knows only that the connection broke
 		at.Err = ctx.Err()
 	}
@@ -344,7 +345,7 @@ func (c *conn) begin() []string {
 	return []string{setIsolation, start}
 }
 
-func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+func (c *conn) Begin(ctx context.Context, first ...driver.Step) (driver.Tx, error) {
 	if c.pool.forHandlers {
 		return c.beginHandlerTx(ctx, first)
 	}
@@ -352,17 +353,17 @@ func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, erro
 }
 
 // beginWith runs head, which starts a transaction, and then first.
-func (c *conn) beginWith(ctx context.Context, head []string, first []engine.Step) (engine.Tx, error) {
+func (c *conn) beginWith(ctx context.Context, head []string, first []driver.Step) (driver.Tx, error) {
 	if err := c.send(ctx, head, first); err != nil {
 		return nil, errors.Join(err, c.rollback(ctx))
 	}
 	return &tx{c}, nil
 }
 
-func (c *conn) Transact(ctx context.Context, steps, after []engine.Step) error {
+func (c *conn) Transact(ctx context.Context, steps, after []driver.Step) error {
 	if len(steps) == 0 {
 		if err := c.Batch(ctx, after); err != nil {
-			return &engine.AfterError{Err: err}
+			return &driver.AfterError{Err: err}
 		}
 		return nil
 	}
@@ -370,21 +371,21 @@ func (c *conn) Transact(ctx context.Context, steps, after []engine.Step) error {
 }
 
 // finish runs head and steps, commits, and then runs after.
-func (c *conn) finish(ctx context.Context, head []string, steps, after []engine.Step) error {
+func (c *conn) finish(ctx context.Context, head []string, steps, after []driver.Step) error {
 	committed := false
-	all := append(append(make([]engine.Step, 0, len(steps)+len(after)+3), steps...), engine.Step{SQL: commit})
+	all := append(append(make([]driver.Step, 0, len(steps)+len(after)+3), steps...), driver.Step{SQL: commit})
 	if len(after) > 0 { // a marker separates errors before the commit from those after it
-		all = append(all, engine.Step{SQL: "SELECT 1", Rows: func(engine.Rows) error {
+		all = append(all, driver.Step{SQL: "SELECT 1", Rows: func(driver.Rows) error {
 			committed = true
 			return nil
 		}})
 		all = append(all, after...)
 	}
 	if c.limited {
-		all = append(all, engine.Step{SQL: restoreIdleTimeouts})
+		all = append(all, driver.Step{SQL: restoreIdleTimeouts})
 	}
 	err := c.send(ctx, head, all)
-	var at *engine.StepError
+	var at *driver.StepError
 	switch {
 	case err == nil:
 		c.limited = false
@@ -392,7 +393,7 @@ func (c *conn) finish(ctx context.Context, head []string, steps, after []engine.
 	case errors.As(err, &at) && at.Index > len(steps) && len(after) == 0: // only the restoring has failed
 		return nil
 	case committed, at != nil && at.Index > len(steps):
-		return &engine.AfterError{Err: err}
+		return &driver.AfterError{Err: err}
 	}
 	why := commitError(err)
 	if c.stillInTx(ctx, why) { // an earlier statement failed
@@ -404,7 +405,7 @@ func (c *conn) finish(ctx context.Context, head []string, steps, after []engine.
 // stillInTx reports whether the transaction is still open after an error that left its result
 // unknown. The server rejects SET TRANSACTION inside a transaction.
 func (c *conn) stillInTx(ctx context.Context, err error) bool {
-	if !engine.IsUnsure(err) || errorNumber(err) == 0 || c.bad.Load() {
+	if !driver.IsUnsure(err) || errorNumber(err) == 0 || c.bad.Load() {
 		return false
 	}
 	_, err = c.Exec(ctx, setIsolation)
@@ -416,12 +417,12 @@ func (c *conn) stillInTx(ctx context.Context, err error) bool {
 func commitError(err error) error {
 	switch n := errorNumber(err); {
 	case n == 0:
-		if errors.Is(err, driver.ErrBadConn) || errors.Is(err, errNotSent) || errors.Is(err, errOpenTx) || errors.Is(err, mysqldriver.ErrPktTooLarge) {
+		if errors.Is(err, sqldriver.ErrBadConn) || errors.Is(err, errNotSent) || errors.Is(err, errOpenTx) || errors.Is(err, mysqldriver.ErrPktTooLarge) {
 			return err // nothing was sent
 		}
-		return engine.Unsure(err)
+		return driver.Unsure(err)
 	case n == erServerShutdown, n == erQueryInterrupted, n == erConnectionKilled, n == erErrorDuringCommit, isProxyError(n):
-		return engine.Unsure(err) // the error may have come after the commit
+		return driver.Unsure(err) // the error may have come after the commit
 	}
 	return err // the server reported the failure
 }
@@ -501,26 +502,26 @@ func (c *conn) close(succeeded bool) error {
 	return nil
 }
 
-// tx implements engine.Tx.
+// tx implements driver.Tx.
 type tx struct{ c *conn }
 
 func (t *tx) Exec(ctx context.Context, text string, args ...any) (int64, error) {
 	return t.c.Exec(ctx, text, args...)
 }
 
-func (t *tx) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+func (t *tx) Query(ctx context.Context, text string, args ...any) (driver.Rows, error) {
 	return t.c.Query(ctx, text, args...)
 }
 
-func (t *tx) Batch(ctx context.Context, steps []engine.Step) error { return t.c.Batch(ctx, steps) }
+func (t *tx) Batch(ctx context.Context, steps []driver.Step) error { return t.c.Batch(ctx, steps) }
 
-func (t *tx) Commit(ctx context.Context, last, after []engine.Step) error {
+func (t *tx) Commit(ctx context.Context, last, after []driver.Step) error {
 	return t.c.finish(ctx, nil, last, after)
 }
 
-// CommitOr implements engine.Tx. The transaction is still open if its savepoint exists.
-func (t *tx) CommitOr(ctx context.Context, last []engine.Step, back string) (open bool, err error) {
-	all := append(slices.Clip(last), engine.Step{SQL: commit})
+// CommitOr implements driver.Tx. The transaction is still open if its savepoint exists.
+func (t *tx) CommitOr(ctx context.Context, last []driver.Step, back string) (open bool, err error) {
+	all := append(slices.Clip(last), driver.Step{SQL: commit})
 	if err = t.c.send(ctx, nil, all); err == nil {
 		return false, nil
 	}
@@ -532,7 +533,7 @@ func (t *tx) CommitOr(ctx context.Context, last []engine.Step, back string) (ope
 	return false, errors.Join(commitError(err), t.c.rollback(ctx))
 }
 
-// Spoiled implements engine.Tx. A failed statement does not abort the transaction.
+// Spoiled implements driver.Tx. A failed statement does not abort the transaction.
 func (t *tx) Spoiled() bool { return false }
 
 func (t *tx) Rollback(ctx context.Context) error { return t.c.rollback(ctx) }
@@ -540,7 +541,7 @@ func (t *tx) Rollback(ctx context.Context) error { return t.c.rollback(ctx) }
 func (t *tx) Native() any { return nil }
 
 var (
-	_ engine.DB   = (*pool)(nil)
-	_ engine.Conn = (*conn)(nil)
-	_ engine.Tx   = (*tx)(nil)
+	_ driver.DB   = (*pool)(nil)
+	_ driver.Conn = (*conn)(nil)
+	_ driver.Tx   = (*tx)(nil)
 )

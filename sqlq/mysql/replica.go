@@ -1,13 +1,13 @@
 package mysql
 
-import "github.com/settlemq/settle/sqlq/engine"
+import "github.com/settlemq/settle/sqlq/internal/driver"
 
 // This file keeps reads away from a replica behind a proxy.
 
 // OnPrimary returns the steps of a transaction that runs reads on the primary, or fails. Proxies send a
 // read-write transaction to the primary, and a read-only server rejects its start.
-func (dialect) OnPrimary(reads []engine.Step) []engine.Step {
-	return append([]engine.Step{{SQL: start + " READ WRITE"}}, reads...)
+func (dialect) OnPrimary(reads []driver.Step) []driver.Step {
+	return append([]driver.Step{{SQL: start + " READ WRITE"}}, reads...)
 }
 
 // ReadOnly reports whether err comes from a read-only server or session.

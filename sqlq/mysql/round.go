@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file builds the query of a round, which polls many groups at once. A subquery per group cannot
@@ -24,9 +24,9 @@ const (
 	maxSpan    = 100
 )
 
-// Stirring implements engine.Dialect.
-func (dialect) Stirring(l *engine.Layout) string {
-	group := groupAs(l.Column(engine.RoleGroup))
+// Stirring implements schema.Dialect.
+func (dialect) Stirring(l *schema.Layout) string {
+	group := groupAs(l.Column(schema.RoleGroup))
 	if group == "" {
 		return ""
 	}
@@ -38,8 +38,8 @@ func (dialect) Stirring(l *engine.Layout) string {
 	deep := has("", fmt.Sprint(maxWalk, ", 1"))
 	hasDue := has(due(l, "t"), "1")
 	switch {
-	case !l.Has(engine.RoleRetryAfter): // every row is due
-	case !l.Has(engine.RolePriority):
+	case !l.Has(schema.RoleRetryAfter): // every row is due
+	case !l.Has(schema.RolePriority):
 		hasDue = firstInGroup(l, due(l, "t"), "")
 	case l.Index.Claim == "": // each probe would scan all rows
 		hasDue = fmt.Sprintf("CASE WHEN %s THEN TRUE ELSE %s END", deep, hasDue)
@@ -47,7 +47,7 @@ func (dialect) Stirring(l *engine.Layout) string {
 		table = prioritySpans(l)
 		scan := fmt.Sprintf("IF(%s <= %d, FALSE, NOT (%s))", spanWidth, narrowSpan, deep)
 		empty := ""
-		if l.Column(engine.RolePriority).NotNull {
+		if l.Column(schema.RolePriority).NotNull {
 			empty = "WHEN s.settle_high IS NULL THEN FALSE "
 		}
 		hasDue = fmt.Sprintf("CASE %sWHEN %s THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", empty, scan, hasDue, spanWidth, maxSpan, dueInSpan(l))
@@ -57,18 +57,18 @@ func (dialect) Stirring(l *engine.Layout) string {
 
 // groupAs casts the group of s to the type of a column, so that the column's index is used. It
 // returns "" if there is no such cast.
-func groupAs(c engine.Column) string {
-	group := engine.PerRow("group")
+func groupAs(c schema.Column) string {
+	group := schema.PerRow("group")
 	switch {
-	case c.Kind == engine.KindText, len(c.Labels) > 0:
+	case c.Kind == schema.KindText, len(c.Labels) > 0:
 		return collated(c, group)
-	case c.Kind == engine.KindInteger && isUnsigned(c):
+	case c.Kind == schema.KindInteger && isUnsigned(c):
 		return "CAST(" + group + " AS UNSIGNED)"
-	case c.Kind == engine.KindInteger:
+	case c.Kind == schema.KindInteger:
 		return "CAST(" + group + " AS SIGNED)"
-	case c.Kind == engine.KindBytes:
+	case c.Kind == schema.KindBytes:
 		return "CAST(" + group + " AS BINARY)"
-	case c.Kind == engine.KindUUID:
+	case c.Kind == schema.KindUUID:
 		return "CAST(" + group + " AS UUID)"
 	case strings.HasPrefix(c.Type, "decimal"):
 		as, _, _ := strings.Cut(c.Exact, " ") // a cast takes no UNSIGNED
@@ -80,18 +80,18 @@ func groupAs(c engine.Column) string {
 // inGroup returns the condition that t is in the group of s. MariaDB (10.11) reuses a subquery's
 // result if the outer columns that it refers to are equal, as "a" and "A" are. So the condition also
 // refers to the group's position.
-func inGroup(l *engine.Layout) string { return where(l.Mine("t"), "s.settle_n > 0") }
+func inGroup(l *schema.Layout) string { return where(l.Mine("t"), "s.settle_n > 0") }
 
 // firstInGroup selects expr from the group's first row in claim order that meets a condition.
-func firstInGroup(l *engine.Layout, expr, condition string) string {
+func firstInGroup(l *schema.Layout, expr, condition string) string {
 	forward, _ := byGroup(l)
 	return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", expr, byClaimIndex(l), where(inGroup(l), condition), forward, claimOrder(l, "t"))
 }
 
 // byGroup returns the first ORDER BY term for reading the claim index forward and backward. With any
 // other term, MySQL (9.7) sorts all rows of the group.
-func byGroup(l *engine.Layout) (forward, backward string) {
-	group := "t." + l.Q(engine.RoleGroup)
+func byGroup(l *schema.Layout) (forward, backward string) {
+	group := "t." + l.Q(schema.RoleGroup)
 	if l.Index.GroupsDescend {
 		return group + " DESC", group
 	}
@@ -100,8 +100,8 @@ func byGroup(l *engine.Layout) (forward, backward string) {
 
 // prioritySpans returns groupTable with the highest and lowest priority of each group. NULL is the
 // lowest. The LIMIT makes the server look them up once instead of at each use.
-func prioritySpans(l *engine.Layout) string {
-	p := "t." + l.Q(engine.RolePriority)
+func prioritySpans(l *schema.Layout) string {
+	p := "t." + l.Q(schema.RolePriority)
 	_, backward := byGroup(l)
 	lowest := fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", p, byClaimIndex(l), inGroup(l), backward, p)
 	return fmt.Sprintf("(SELECT s.*, %s AS settle_high, %s AS settle_low FROM %s LIMIT 2147483647) AS s", firstInGroup(l, p, ""), lowest, groupTable)
@@ -112,8 +112,8 @@ const spanWidth = "CAST(s.settle_high AS DECIMAL(21)) - s.settle_low"
 
 // dueInSpan returns the condition that the first row of some priority is due, for a row of
 // prioritySpans. It avoids recursion, which MariaDB silently stops at max_recursive_iterations.
-func dueInSpan(l *engine.Layout) string {
+func dueInSpan(l *schema.Layout) string {
 	const level = "s.settle_low + CAST(k.n - 1 AS SIGNED)" // with a decimal, MariaDB sorts the priority's rows
 	return fmt.Sprintf("(SELECT 1 FROM JSON_TABLE(CONCAT('[0', REPEAT(',0', LEAST(%s, %d)), ']'), '$[*]' COLUMNS (n FOR ORDINALITY)) AS k WHERE %s LIMIT 1) IS NOT NULL",
-		spanWidth, maxSpan, firstInGroup(l, due(l, "t"), "t."+l.Q(engine.RolePriority)+" = "+level))
+		spanWidth, maxSpan, firstInGroup(l, due(l, "t"), "t."+l.Q(schema.RolePriority)+" = "+level))
 }

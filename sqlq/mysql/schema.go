@@ -11,12 +11,13 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Create returns one statement for the table and its indexes, because MySQL has no CREATE INDEX IF
 // NOT EXISTS. Groups and keys are case-sensitive.
-func (d dialect) Create(t *engine.Table) []string {
+func (d dialect) Create(t *schema.Table) []string {
 	text := strings.TrimSuffix(t.CreateSQL(d, definitions), "\n)")
 	for _, i := range t.Indexes() {
 		text += ",\n    KEY " + quote(indexName(t.Name, i.Suffix)) + " " + indexColumns(t, &i)
@@ -31,32 +32,32 @@ func (d dialect) Create(t *engine.Table) []string {
 const keyType = "VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 
 // definitions are the columns of the recommended tables.
-var definitions = []engine.Definition{
-	{Role: engine.RoleID, As: "BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY"},
-	{Role: engine.RoleRetryAfter, As: "DATETIME(6) NOT NULL DEFAULT (UTC_TIMESTAMP(6))"},
-	{Role: engine.RoleLockedUntil, As: "DATETIME(6)"},
-	{Role: engine.RoleProcessedAt, As: "DATETIME(6)"},
-	{Role: engine.RoleCreatedAt, As: "DATETIME(6) DEFAULT (UTC_TIMESTAMP(6))"},
-	{Role: engine.RoleExpiresAt, As: "DATETIME(6)"},
-	{Role: engine.RoleAttempt, As: "INT NOT NULL DEFAULT 1"},
-	{Role: engine.RolePriority, As: "INT NOT NULL DEFAULT 0"},
-	{Role: engine.RoleSnoozes, As: "INT NOT NULL DEFAULT 0"},
-	{Role: engine.RoleGroup, As: keyType + " NOT NULL"},
-	{Role: engine.RoleKey, As: keyType},
-	{Role: engine.RoleUnique, As: keyType},
-	{Role: engine.RoleHeaders, As: "JSON"},
-	{Role: engine.RoleCause, As: "TEXT CHARACTER SET utf8mb4"},
-	{Role: engine.RoleFinalState, As: "VARCHAR(16) CHARACTER SET utf8mb4"},
-	{Role: engine.RoleHistory, As: "TEXT CHARACTER SET utf8mb4"},
-	{Role: engine.RoleResult, As: "MEDIUMTEXT CHARACTER SET utf8mb4"},
-	{Role: engine.RoleProgress, As: "TEXT CHARACTER SET utf8mb4"},
-	{Role: engine.RoleSteps, As: "MEDIUMTEXT CHARACTER SET utf8mb4"},
-	{Role: engine.RoleBatch, As: "VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"},
-	{Role: engine.RolePayload, As: "LONGBLOB NOT NULL"},
+var definitions = []schema.Definition{
+	{Role: schema.RoleID, As: "BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY"},
+	{Role: schema.RoleRetryAfter, As: "DATETIME(6) NOT NULL DEFAULT (UTC_TIMESTAMP(6))"},
+	{Role: schema.RoleLockedUntil, As: "DATETIME(6)"},
+	{Role: schema.RoleProcessedAt, As: "DATETIME(6)"},
+	{Role: schema.RoleCreatedAt, As: "DATETIME(6) DEFAULT (UTC_TIMESTAMP(6))"},
+	{Role: schema.RoleExpiresAt, As: "DATETIME(6)"},
+	{Role: schema.RoleAttempt, As: "INT NOT NULL DEFAULT 1"},
+	{Role: schema.RolePriority, As: "INT NOT NULL DEFAULT 0"},
+	{Role: schema.RoleSnoozes, As: "INT NOT NULL DEFAULT 0"},
+	{Role: schema.RoleGroup, As: keyType + " NOT NULL"},
+	{Role: schema.RoleKey, As: keyType},
+	{Role: schema.RoleUnique, As: keyType},
+	{Role: schema.RoleHeaders, As: "JSON"},
+	{Role: schema.RoleCause, As: "TEXT CHARACTER SET utf8mb4"},
+	{Role: schema.RoleFinalState, As: "VARCHAR(16) CHARACTER SET utf8mb4"},
+	{Role: schema.RoleHistory, As: "TEXT CHARACTER SET utf8mb4"},
+	{Role: schema.RoleResult, As: "MEDIUMTEXT CHARACTER SET utf8mb4"},
+	{Role: schema.RoleProgress, As: "TEXT CHARACTER SET utf8mb4"},
+	{Role: schema.RoleSteps, As: "MEDIUMTEXT CHARACTER SET utf8mb4"},
+	{Role: schema.RoleBatch, As: "VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"},
+	{Role: schema.RolePayload, As: "LONGBLOB NOT NULL"},
 }
 
-// Home implements engine.Dialect. It returns the session's current database if the table is in it.
-func (dialect) Home(ctx context.Context, db engine.Execer, table string) (schema string, err error) {
+// Home implements schema.Dialect. It returns the session's current database if the table is in it.
+func (dialect) Home(ctx context.Context, db driver.Execer, table string) (schema string, err error) {
 	rows, err := db.Query(ctx, "SELECT DATABASE() FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = ?", table)
 	if err != nil {
 		return "", err
@@ -67,26 +68,26 @@ func (dialect) Home(ctx context.Context, db engine.Execer, table string) (schema
 	return schema, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// Follow implements engine.Dialect.
+// Follow implements schema.Dialect.
 func (dialect) Follow(first, _, second string) []string {
-	return []string{first, strings.ReplaceAll(second, engine.NewRowID, "LAST_INSERT_ID()")}
+	return []string{first, strings.ReplaceAll(second, schema.NewRowID, "LAST_INSERT_ID()")}
 }
 
-// Savepoint implements engine.Dialect. Setting a savepoint again replaces it.
+// Savepoint implements schema.Dialect. Setting a savepoint again replaces it.
 func (d dialect) Savepoint(name string) (set, back, let string) {
 	set, back, _ = d.Plain.Savepoint(name)
 	return set, back, ""
 }
 
-// Fragility implements engine.Dialect. A failed statement does not abort the transaction.
-func (dialect) Fragility(context.Context, engine.Execer, *engine.Layout) (engine.Fragility, error) {
-	return engine.Sturdy, nil
+// Fragility implements schema.Dialect. A failed statement does not abort the transaction.
+func (dialect) Fragility(context.Context, driver.Execer, *schema.Layout) (schema.Fragility, error) {
+	return schema.Sturdy, nil
 }
 
-// Missing implements engine.Dialect. An INSERT never discards a row silently.
-func (dialect) Missing(*engine.Layout) string { return "" }
+// Missing implements schema.Dialect. An INSERT never discards a row silently.
+func (dialect) Missing(*schema.Layout) string { return "" }
 
-// InsertNew implements engine.Dialect. IGNORE also turns other errors into warnings, so the caller
+// InsertNew implements schema.Dialect. IGNORE also turns other errors into warnings, so the caller
 // must read the existing row if no row was affected.
 func (dialect) InsertNew(insert string, _ ...string) string {
 	return strings.Replace(insert, "INSERT", "INSERT IGNORE", 1)
@@ -94,7 +95,7 @@ func (dialect) InsertNew(insert string, _ ...string) string {
 
 // indexColumns returns the column list of an index. MySQL has no partial indexes, so a column that
 // the index's condition requires to be NULL becomes a leading column, after the group.
-func indexColumns(t *engine.Table, i *engine.Index) string {
+func indexColumns(t *schema.Table, i *schema.Index) string {
 	var all []string
 	for _, c := range columnsOf(t, i) {
 		text := quote(c.name)
@@ -106,14 +107,14 @@ func indexColumns(t *engine.Table, i *engine.Index) string {
 	return "(" + strings.Join(all, ", ") + ")"
 }
 
-func columnsOf(t *engine.Table, i *engine.Index) []foundColumn {
+func columnsOf(t *schema.Table, i *schema.Index) []foundColumn {
 	var all []foundColumn
-	add := func(r engine.Role) {
-		all = append(all, foundColumn{name: t.ColumnName(r), descending: r == engine.RolePriority, whole: true})
+	add := func(r schema.Role) {
+		all = append(all, foundColumn{name: t.ColumnName(r), descending: r == schema.RolePriority, whole: true})
 	}
-	before := slices.DeleteFunc(slices.Clone(i.Only), func(c engine.Condition) bool { return !c.Null })
+	before := slices.DeleteFunc(slices.Clone(i.Only), func(c schema.Condition) bool { return !c.Null })
 	for _, r := range i.Columns {
-		if r != engine.RoleGroup {
+		if r != schema.RoleGroup {
 			for _, c := range before {
 				add(c.Role)
 			}
@@ -139,16 +140,16 @@ func indexName(table, suffix string) string {
 	return string([]rune(table)[:maxName-len(tail)]) + tail
 }
 
-// Found implements engine.Dialect.
-func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string) ([]engine.Column, error) {
-	for _, name := range []string{schema, table} {
+// Found implements schema.Dialect.
+func (dialect) Found(ctx context.Context, db driver.Execer, schemaName, table string) ([]schema.Column, error) {
+	for _, name := range []string{schemaName, table} {
 		if utf8.RuneCountInString(name) > maxName {
 			return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("%q exceeds the name limit of %d characters", name, maxName), Fix: "use the table's actual name"}
 		}
 	}
 	in := any(nil)
-	if schema != "" {
-		in = schema
+	if schemaName != "" {
+		in = schemaName
 	}
 	// MariaDB opens every table to join these two views, or to read one without constant names.
 	rows, err := db.Query(ctx, `SELECT COALESCE((SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?), ''),
@@ -159,10 +160,10 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 	if err != nil {
 		return nil, err
 	}
-	var all []engine.Column
+	var all []schema.Column
 	var relation, storage string
 	for rows.Next() {
-		var c engine.Column
+		var c schema.Column
 		var declared, extra string
 		var length, bytes uint64
 		if err := rows.Scan(&relation, &storage, &c.Name, &c.Type, &declared, &extra, &c.NotNull, &c.Default, &c.Digits, &c.Collation, &length, &bytes, &c.Charset); err != nil {
@@ -188,7 +189,7 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 		return nil, err
 	}
 	if len(all) == 0 {
-		return nil, requireDatabase(ctx, db, schema)
+		return nil, requireDatabase(ctx, db, schemaName)
 	}
 	switch {
 	case relation == "", relation == "BASE TABLE" && storage == "": // MariaDB can omit a table during ALTER TABLE
@@ -198,10 +199,10 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 	case !strings.EqualFold(storage, "InnoDB"):
 		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("the table's engine is %s, which has no transactions and no row locks", storage), Fix: "run: ALTER TABLE " + quote(table) + " ENGINE=InnoDB, or use another name (app.Config.TablePrefix, -table-prefix)"}
 	}
-	if err := findJSON(ctx, db, schema, table, all); err != nil {
+	if err := findJSON(ctx, db, schemaName, table, all); err != nil {
 		return nil, err
 	}
-	found, err := indexesOf(ctx, db, schema, table)
+	found, err := indexesOf(ctx, db, schemaName, table)
 	if err != nil {
 		return nil, err
 	}
@@ -222,7 +223,7 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 
 // findJSON sets the type of MariaDB's JSON columns to json. MariaDB reports them as longtext with a
 // constraint.
-func findJSON(ctx context.Context, db engine.Execer, schema, table string, columns []engine.Column) error {
+func findJSON(ctx context.Context, db driver.Execer, schema, table string, columns []schema.Column) error {
 	for i := range columns {
 		c := &columns[i]
 		if c.Type != "longtext" || c.Collation != "utf8mb4_bin" {
@@ -246,8 +247,8 @@ func findJSON(ctx context.Context, db engine.Execer, schema, table string, colum
 }
 
 // showCreateTable returns the statement that would create the table.
-func showCreateTable(ctx context.Context, db engine.Execer, schema, table string) (text string, err error) {
-	rows, err := db.Query(ctx, "SHOW CREATE TABLE "+engine.QuotedName(dialect{}, schema, table))
+func showCreateTable(ctx context.Context, db driver.Execer, schemaName, table string) (text string, err error) {
+	rows, err := db.Query(ctx, "SHOW CREATE TABLE "+schema.QuotedName(dialect{}, schemaName, table))
 	if err != nil {
 		return "", err
 	}
@@ -259,7 +260,7 @@ func showCreateTable(ctx context.Context, db engine.Execer, schema, table string
 }
 
 // requireDatabase returns an error if schema is empty and the session has no current database.
-func requireDatabase(ctx context.Context, db engine.Execer, schema string) error {
+func requireDatabase(ctx context.Context, db driver.Execer, schema string) error {
 	if schema != "" {
 		return nil
 	}
@@ -296,8 +297,8 @@ type foundColumn struct {
 }
 
 // indexesOf returns the visible B-tree indexes of a table, with the primary key first.
-func indexesOf(ctx context.Context, db engine.Execer, schema, table string) ([]foundIndex, error) {
-	rows, err := db.Query(ctx, "SHOW INDEX FROM "+engine.QuotedName(dialect{}, schema, table))
+func indexesOf(ctx context.Context, db driver.Execer, schemaName, table string) ([]foundIndex, error) {
+	rows, err := db.Query(ctx, "SHOW INDEX FROM "+schema.QuotedName(dialect{}, schemaName, table))
 	if err != nil {
 		return nil, err
 	}
@@ -340,14 +341,14 @@ func indexesOf(ctx context.Context, db engine.Execer, schema, table string) ([]f
 // primary is the name of a primary key. Every other index implicitly ends with its columns.
 const primary = "PRIMARY"
 
-// Index implements engine.Dialect.
-func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (names engine.IndexNames, err error) {
+// Index implements schema.Dialect.
+func (dialect) Index(ctx context.Context, db driver.Execer, l *schema.Layout) (names schema.IndexNames, err error) {
 	all, err := indexesOf(ctx, db, l.Place(), l.Name)
 	for _, i := range neededIndexes(l) {
 		if name := nameFor(&names, &i); name != nil {
 			*name = matchingIndex(all, &l.Table, &i)
 		} else if i.Suffix == "processed" {
-			i.Columns = append(i.Columns, engine.RoleID) // the claim index begins with the same columns
+			i.Columns = append(i.Columns, schema.RoleID) // the claim index begins with the same columns
 			names.Processed = matchingIndex(all, &l.Table, &i)
 		}
 	}
@@ -359,24 +360,24 @@ func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (n
 
 // neededIndexes returns the recommended indexes of a table. They include the claim index even if the
 // primary key serves as one.
-func neededIndexes(l *engine.Layout) []engine.Index {
+func neededIndexes(l *schema.Layout) []schema.Index {
 	all := l.Indexes()
 	if len(all) == 0 || all[0].Suffix != "claim" {
-		all = slices.Insert(all, 0, engine.Index{Suffix: "claim", What: "claims", Columns: []engine.Role{engine.RoleID}})
+		all = slices.Insert(all, 0, schema.Index{Suffix: "claim", What: "claims", Columns: []schema.Role{schema.RoleID}})
 	}
 	return all
 }
 
 // nameFor returns the field of names for an index, or nil if no claim has a hint for it.
-func nameFor(names *engine.IndexNames, i *engine.Index) *string {
+func nameFor(names *schema.IndexNames, i *schema.Index) *string {
 	return map[string]*string{"claim": &names.Claim, "line": &names.Line, "held": &names.Held}[i.Suffix]
 }
 
 // matchingIndex returns the name of the first index in all that can serve as i, or "".
-func matchingIndex(all []foundIndex, t *engine.Table, i *engine.Index) string {
+func matchingIndex(all []foundIndex, t *schema.Table, i *schema.Index) string {
 	want := columnsOf(t, i)
 	fixed := 0 // leading columns that queries compare for equality, in any order
-	for fixed < len(want) && (want[fixed].name == t.Group || want[fixed].name == t.ProcessedAt && !slices.Contains(i.Columns, engine.RoleProcessedAt)) {
+	for fixed < len(want) && (want[fixed].name == t.Group || want[fixed].name == t.ProcessedAt && !slices.Contains(i.Columns, schema.RoleProcessedAt)) {
 		fixed++
 	}
 	for _, x := range all {

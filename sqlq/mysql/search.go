@@ -6,19 +6,20 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/internal/keylookup"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file implements schema.Searcher.
 
 // MayEqual compares in the column's collation. The server rejects a value that the column's character
 // set lacks, so the set must be one that Misfit checks.
-func (dialect) MayEqual(c engine.Column, ref, param, value string) string {
+func (dialect) MayEqual(c schema.Column, ref, param, value string) string {
 	isChecked := strings.HasPrefix(c.Charset, "utf") || charsets[c.Charset] != nil
 	switch {
-	case c.Kind == engine.KindInteger, c.Kind == engine.KindUUID:
-	case c.Kind == engine.KindText && (isChecked || keylookup.NeedsNoEscape(value)):
-	case c.Kind == engine.KindBytes && !strings.Contains(value, "?"): // bytes that are not UTF-8 may be read as "?"
+	case c.Kind == schema.KindInteger, c.Kind == schema.KindUUID:
+	case c.Kind == schema.KindText && (isChecked || keylookup.NeedsNoEscape(value)):
+	case c.Kind == schema.KindBytes && !strings.Contains(value, "?"): // bytes that are not UTF-8 may be read as "?"
 	default:
 		return ""
 	}
@@ -27,8 +28,8 @@ func (dialect) MayEqual(c engine.Column, ref, param, value string) string {
 
 // MayHaveHeader parses only MySQL's JSON type. In text, which includes MariaDB's JSON, the server and Go
 // choose different ones of two equal names.
-func (dialect) MayHaveHeader(c engine.Column, ref, name, param string) string {
-	if c.Kind == engine.KindJSON && c.Collation == "" {
+func (dialect) MayHaveHeader(c schema.Column, ref, name, param string) string {
+	if c.Kind == schema.KindJSON && c.Collation == "" {
 		return fmt.Sprintf("JSON_UNQUOTE(JSON_EXTRACT(%s, %s)) = %s", ref, literal(`$."`+name+`"`), param)
 	}
 	text := "CAST(CONVERT(" + ref + " USING utf8mb4) AS BINARY)"
@@ -36,8 +37,8 @@ func (dialect) MayHaveHeader(c engine.Column, ref, name, param string) string {
 }
 
 // SearchedPayload converts text, because some character sets do not store ASCII as such.
-func (dialect) SearchedPayload(c engine.Column, ref string) string {
-	if c.Kind == engine.KindBytes {
+func (dialect) SearchedPayload(c schema.Column, ref string) string {
+	if c.Kind == schema.KindBytes {
 		return ref
 	}
 	return "CAST(CONVERT(" + ref + " USING utf8mb4) AS BINARY)"
@@ -50,7 +51,7 @@ func (dialect) Contains(text, param string) string {
 
 // WalkedCompleted forces the index. Otherwise MariaDB reads it from the end of the group, instead of seeking
 // to the range.
-func (dialect) WalkedCompleted(l *engine.Layout) string {
+func (dialect) WalkedCompleted(l *schema.Layout) string {
 	if l.Index.Processed == "" {
 		return l.Ref() + " AS t"
 	}
@@ -58,7 +59,7 @@ func (dialect) WalkedCompleted(l *engine.Layout) string {
 }
 
 // KeyLookups also accepts an index on a prefix of the key.
-func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found keylookup.Indexes, err error) {
+func (dialect) KeyLookups(ctx context.Context, ex driver.Execer, l *schema.Layout) (found keylookup.Indexes, err error) {
 	all, err := indexesOf(ctx, ex, l.Place(), l.Name)
 	for _, x := range all {
 		table := l.Ref() + " AS t FORCE INDEX (" + quote(x.name) + ")"
@@ -71,7 +72,7 @@ func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layou
 			found.AnyGroup = ""
 		case first.name == l.Group && first.whole && len(x.columns) > 1 && l.Unique != "" && x.columns[1].name == l.Unique && found.ByUnique == "":
 			found.ByUnique = table
-			found.AnyGroup = fmt.Sprintf("t.%s IN (SELECT g.%[1]s FROM (SELECT t.%[1]s FROM %s GROUP BY t.%[1]s) AS g)", l.Q(engine.RoleGroup), table)
+			found.AnyGroup = fmt.Sprintf("t.%s IN (SELECT g.%[1]s FROM (SELECT t.%[1]s FROM %s GROUP BY t.%[1]s) AS g)", l.Q(schema.RoleGroup), table)
 		}
 	}
 	return found, err
@@ -81,9 +82,9 @@ func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layou
 const maxIndexedBytes, keyPrefix = 3072, 191
 
 // CreateKeyLookup indexes a prefix of a column that cannot be indexed as a whole.
-func (dialect) CreateKeyLookup(l *engine.Layout) string {
-	column := l.Q(engine.RoleKey)
-	if c := l.Column(engine.RoleKey); c.Bytes > maxIndexedBytes || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
+func (dialect) CreateKeyLookup(l *schema.Layout) string {
+	column := l.Q(schema.RoleKey)
+	if c := l.Column(schema.RoleKey); c.Bytes > maxIndexedBytes || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
 		column += fmt.Sprintf("(%d)", min(keyPrefix, c.Bytes/4))
 	}
 	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) LOCK=NONE", quote(indexName(l.Name, keylookup.Suffix)), l.Ref(), column)

@@ -7,7 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file implements schema.PlainSettler. Many needs two joins with a JSON_TABLE, because an UPDATE
@@ -15,13 +16,13 @@ import (
 
 // AllOrNone checks the count on the server, so that the COMMIT can follow in the same round trip. Only a
 // stored program can signal an error, so the check causes an overflow: ~0 is the largest integer.
-func (d dialect) AllOrNone(l *engine.Layout, c engine.Change, condition string) string {
+func (d dialect) AllOrNone(l *schema.Layout, c schema.Change, condition string) string {
 	const check = "SET @settle_matched = ~0 + (ROW_COUNT() <> :limit)"
-	return d.WriteByID(l, c.Set, l.Q(engine.RoleID)+" IN :ids AND "+condition) + ";\n" + check
+	return d.WriteByID(l, c.Set, l.Q(schema.RoleID)+" IN :ids AND "+condition) + ";\n" + check
 }
 
 // WriteByID implements schema.IDWriter.
-func (dialect) WriteByID(l *engine.Layout, set []string, condition string) string {
+func (dialect) WriteByID(l *schema.Layout, set []string, condition string) string {
 	if len(set) > 0 {
 		return fmt.Sprintf("UPDATE %s SET %s WHERE %s", byID(l), strings.Join(set, ", "), condition)
 	}
@@ -33,9 +34,9 @@ func (dialect) WriteByID(l *engine.Layout, set []string, condition string) strin
 func (dialect) MatchedFewer(err error) bool { return errorNumber(err) == erDataOutOfRange }
 
 // ByID returns the value that all rows have, or else a CASE expression.
-func (dialect) ByID(l *engine.Layout, ids, values []any) any {
+func (dialect) ByID(l *schema.Layout, ids, values []any) any {
 	if slices.ContainsFunc(values, func(v any) bool { return !reflect.DeepEqual(v, values[0]) }) {
-		return caseByID{l.Q(engine.RoleID), ids, values}
+		return caseByID{l.Q(schema.RoleID), ids, values}
 	}
 	return values[0]
 }
@@ -58,7 +59,7 @@ func (c caseByID) writeTo(b *builder) error {
 }
 
 // MayHaveTriggers is also true if the account cannot see the table's triggers.
-func (dialect) MayHaveTriggers(ctx context.Context, db engine.Execer, l *engine.Layout) (found bool, err error) {
+func (dialect) MayHaveTriggers(ctx context.Context, db driver.Execer, l *schema.Layout) (found bool, err error) {
 	err = eachTrigger(ctx, db, l, l.Name, func(_, event string) { found = found || event != "INSERT" })
 	return found || !seesTriggers(ctx, db, l.Place(), l.Name), err
 }

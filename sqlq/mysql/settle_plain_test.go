@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // settlementLog records whether each grouped settlement is "plain" or "joined" with a JSON_TABLE.
@@ -40,7 +41,7 @@ func (l *settlementLog) Batch(ctx context.Context, steps []engine.Step) error {
 		l.kinds = append(l.kinds, "plain")
 		if l.loseReply {
 			l.loseReply = false
-			return engine.Unsure(io.ErrUnexpectedEOF)
+			return driver.Unsure(io.ErrUnexpectedEOF)
 		}
 	}
 	return err

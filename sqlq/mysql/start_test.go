@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 func grouped(t *sqlq.Table) {
@@ -178,7 +179,7 @@ func TestOpen_WarnsAboutServerSettings(t *testing.T) {
 		"lock_wait_timeout is 0":           {"lock_wait_timeout": "0"},
 		"":                                 {"lock_wait_timeout": "1", "innodb_rollback_on_timeout": "OFF", "wait_timeout": "28800"},
 	} {
-		k := &checker{l: &engine.Layout{Table: engine.Table{Table: table}}, vars: s}
+		k := &checker{l: &schema.Layout{Table: schema.Table{Table: table}}, vars: s}
 		require.NoError(t, k.checkTimeouts(t.Context()))
 		if wantText == "" {
 			assert.Empty(t, k.warnings)

@@ -7,7 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file builds the SQL for unique keys. The server does not report whether an INSERT ... ON
@@ -26,8 +27,8 @@ const (
 // inserted is the condition that no statement has found the key taken.
 const inserted = "LAST_INSERT_ID() NOT IN (" + markerDuplicate + ", " + markerConflict + ", " + markerExpired + ")"
 
-// Once implements engine.Dialect.
-func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
+// Once implements schema.Dialect.
+func (dialect) Once(l *schema.Layout, row, hold *schema.Insertion) []string {
 	return keyedInsert(l, row, hold, "")
 }
 
@@ -35,7 +36,7 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 // locked comes from a locking read, which sees a row that is newer than the transaction's snapshot.
 // That read locks the entry in the index of keys and not the row. If another publisher has locked the
 // entry, the id comes from the snapshot.
-func (d dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []string {
+func (d dialect) OnceReturning(l *schema.Layout, row, hold *schema.Insertion) []string {
 	all := keyedInsert(l, row, hold, ", "+d.newID(l))
 	if hold != nil {
 		return all
@@ -44,16 +45,16 @@ func (d dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []
 }
 
 // RowReturning inserts a row and returns its id.
-func (d dialect) RowReturning(l *engine.Layout, row *engine.Insertion) []string {
-	return []string{fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s;\nSELECT %d, %s", row.Row(), engine.OnceDone, d.newID(l))}
+func (d dialect) RowReturning(l *schema.Layout, row *schema.Insertion) []string {
+	return []string{fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s;\nSELECT %d, %s", row.Row(), schema.OnceDone, d.newID(l))}
 }
 
 // ReturnsID reports that only AUTO_INCREMENT values can be read back.
-func (dialect) ReturnsID(c engine.Column) bool { return c.Kind == engine.KindInteger }
+func (dialect) ReturnsID(c schema.Column) bool { return c.Kind == schema.KindInteger }
 
 // newID is the id that the last INSERT has generated, or NULL.
-func (d dialect) newID(l *engine.Layout) string {
-	if !d.ReturnsID(l.Column(engine.RoleID)) {
+func (d dialect) newID(l *schema.Layout) string {
+	if !d.ReturnsID(l.Column(schema.RoleID)) {
 		return "NULL"
 	}
 	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s, %s), NULL, LAST_INSERT_ID())", markerDuplicate, markerConflict, markerFreed, markerExpired)
@@ -70,11 +71,11 @@ const share = " /*!80001 FOR SHARE */ /*M! LOCK IN SHARE MODE */"
 // same gap, and so does any search by key on MariaDB. Peek lets Once skip that search: :absent is 1
 // if the key is absent, and 2 if Peek has locked its waiting row by id. Pin is skipped as well: if
 // the key has appeared since, ON DUPLICATE KEY UPDATE has locked its row.
-func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
+func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 	from := " FROM " + l.Ref() + " AS t WHERE "
 	// InnoDB locks the row itself only if the query reads a column that is not in the index.
-	column := engine.RoleID
-	for _, r := range []engine.Role{engine.RolePayload, engine.RoleRetryAfter, engine.RoleAttempt} {
+	column := schema.RoleID
+	for _, r := range []schema.Role{schema.RolePayload, schema.RoleRetryAfter, schema.RoleAttempt} {
 		if l.Has(r) {
 			column = r
 		}
@@ -83,7 +84,7 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 	// key. It searches for the empty key then, because MariaDB would lock the rows whose key is NULL.
 	unseen := keyIf(l, "(SELECT COUNT(*)"+from+l.HasKey(":group")+") = 0", "''")
 	_, same := sameKey(l)
-	return engine.KeyGuards{
+	return schema.KeyGuards{
 		Peek: findHolder(l, ":group", waiting) + ";\n" +
 			readHolder(l, "IF("+same+", 2, NULL)", share+" SKIP LOCKED") + ";\n" +
 			"SELECT COALESCE(@settle_word, COUNT(*) = 0), @settle_word IS NULL AND COUNT(*) > 0" + from + l.HoldsKey(),
@@ -96,26 +97,26 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 
 // onceResult selects the result of the last INSERT from its marker.
 var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d WHEN %s THEN %d ELSE %d END",
-	markerDuplicate, engine.OnceThere, markerConflict, engine.OnceTaken, markerExpired, engine.OnceExpired, engine.OnceDone)
+	markerDuplicate, schema.OnceThere, markerConflict, schema.OnceTaken, markerExpired, schema.OnceExpired, schema.OnceDone)
 
 // sameKey returns the conditions that a row has exactly the key :unique, in any group and in the
 // group :group. They compare bytes, because a collation may ignore differences such as trailing
 // spaces.
-func sameKey(l *engine.Layout) (exact, same string) {
+func sameKey(l *schema.Layout) (exact, same string) {
 	key := func(value string) string { return "CAST(CONVERT(" + value + " USING utf8mb4) AS BINARY)" }
-	exact = key(l.Q(engine.RoleUnique)) + " = " + key(":unique")
-	same = exact + " AND " + l.Q(engine.RoleUnique) + " = " + l.In(engine.RoleUnique, ":unique")
-	if l.Has(engine.RoleGroup) {
-		same += " AND " + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
+	exact = key(l.Q(schema.RoleUnique)) + " = " + key(":unique")
+	same = exact + " AND " + l.Q(schema.RoleUnique) + " = " + l.In(schema.RoleUnique, ":unique")
+	if l.Has(schema.RoleGroup) {
+		same += " AND " + l.Q(schema.RoleGroup) + " = " + l.In(schema.RoleGroup, ":group")
 	}
 	return exact, same
 }
 
 // OnceWaiting inserts a row whose key is held only while it waits. Its INSERT meets the key only if
 // the transaction cannot see the row that has it.
-func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
-	key := l.Q(engine.RoleUnique)
-	superseded := l.In(engine.RoleUnique, ":superseded")
+func (d dialect) OnceWaiting(l *schema.Layout, row *schema.Insertion, waits func(string) string, replace string) []string {
+	key := l.Q(schema.RoleUnique)
+	superseded := l.In(schema.RoleUnique, ":superseded")
 	_, same := sameKey(l)
 	marker := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, waits(""), markerDuplicate, markerFreed, markerConflict)
 	// Once the key is freed, only a plain INSERT may follow. Its conflict with another index is an
@@ -132,9 +133,9 @@ func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func
 }
 
 // keyedInsert is Once with more columns in its result.
-func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []string {
+func keyedInsert(l *schema.Layout, row, hold *schema.Insertion, more string) []string {
 	exact, same := sameKey(l)
-	unique := l.Q(engine.RoleUnique)
+	unique := l.Q(schema.RoleUnique)
 	var all []string
 	if hold == nil {
 		// The search comes first, because the INSERT waits for a handler that has locked the row. It is
@@ -150,11 +151,11 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []s
 			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, NULL, %[1]s)", unique, marker, markerExpired)),
 		}
 	} else {
-		until := l.Column(engine.RoleRetryAfter)
+		until := l.Column(schema.RoleRetryAfter)
 		over := quote(until.Name) + " <= " + now(until)
 		later := dialect{}.Later(until, ":hold_for")
 		held := fmt.Sprintf("IF(%s, %s, %s)", exact, markerDuplicate, markerConflict)
-		key := l.In(engine.RoleUnique, ":unique")
+		key := l.In(schema.RoleUnique, ":unique")
 		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, markerFreed, held), fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
 			insertIf("@settle_word IS NULL", hold, // the assignments run in order
 				fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(%s, %s, %[1]s), %[4]s = IF(%[2]s, %[5]s, IF(LAST_INSERT_ID(%[6]s) = 0, NULL, %[4]s))", unique, over, key, quote(until.Name), later, held)),
@@ -163,8 +164,8 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []s
 	return []string{strings.Join(append(all, onceResult+more), ";\n")}
 }
 
-// KeepsApart implements engine.Dialect.
-func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
+// KeepsApart implements schema.Dialect.
+func (dialect) KeepsApart(ctx context.Context, db driver.Execer, l *schema.Layout) (bool, error) {
 	found, err := indexesOf(ctx, db, l.Place(), l.Name)
 	for _, x := range found {
 		var names []string
@@ -181,11 +182,11 @@ func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layou
 	return false, err
 }
 
-// Expire implements engine.Dialect.
-func (dialect) Expire(l *engine.Layout) string {
-	id := l.Q(engine.RoleID)
+// Expire implements schema.Dialect.
+func (dialect) Expire(l *schema.Layout) string {
+	id := l.Q(schema.RoleID)
 	expired := fmt.Sprintf("SELECT t.%s AS settle_id FROM %s AS t WHERE t.%s = :hold_group AND t.%s IS NOT NULL AND t.%s <= %s LIMIT :limit%s",
-		id, l.Ref(), l.Q(engine.RoleGroup), l.Q(engine.RoleUnique), l.Q(engine.RoleRetryAfter), now(l.Column(engine.RoleRetryAfter)), skipLocked)
+		id, l.Ref(), l.Q(schema.RoleGroup), l.Q(schema.RoleUnique), l.Q(schema.RoleRetryAfter), now(l.Column(schema.RoleRetryAfter)), skipLocked)
 	name, table := deleteTarget(l, "o")
 	return fmt.Sprintf("DELETE %s FROM %s JOIN (%s) AS s ON %[1]s.%[4]s = s.settle_id", name, table, expired, id)
 }

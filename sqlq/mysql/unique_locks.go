@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file builds the parts of the statements in unique.go that keep InnoDB from locking more than
@@ -28,28 +28,28 @@ import (
 
 // findHolder sets @settle_id to the id of the holder t in a group if it meets a condition, and to
 // NULL otherwise. It takes no lock, and clears @settle_word.
-func findHolder(l *engine.Layout, group, condition string) string {
-	return fmt.Sprintf("SELECT (SELECT t.%s FROM %s AS t WHERE %s AND %s), NULL INTO @settle_id, @settle_word", l.Q(engine.RoleID), l.Ref(), condition, l.HasKey(group))
+func findHolder(l *schema.Layout, group, condition string) string {
+	return fmt.Sprintf("SELECT (SELECT t.%s FROM %s AS t WHERE %s AND %s), NULL INTO @settle_id, @settle_word", l.Q(schema.RoleID), l.Ref(), condition, l.HasKey(group))
 }
 
 // readHolder locks the row @settle_id, if there is one, and sets @settle_word to an expression of it.
-func readHolder(l *engine.Layout, marker, lock string) string {
+func readHolder(l *schema.Layout, marker, lock string) string {
 	return onMariaDBIf("@settle_id IS NOT NULL", fmt.Sprintf("SELECT (SELECT %s FROM %s AS t WHERE %s%s) INTO @settle_word", marker, l.Ref(), hasID(l, "@settle_id"), lock))
 }
 
 // updateHolder applies assignments to the row @settle_id if a condition holds.
-func updateHolder(l *engine.Layout, condition, set string) string {
+func updateHolder(l *schema.Layout, condition, set string) string {
 	return onMariaDBIf(condition, fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), set, hasID(l, "IF("+condition+", @settle_id, NULL)")))
 }
 
 // hasID selects a row t by its id. A NULL variable has a collation of its own, which must not decide.
-func hasID(l *engine.Layout, id string) string {
-	return "t." + l.Q(engine.RoleID) + " = " + collated(l.Column(engine.RoleID), id)
+func hasID(l *schema.Layout, id string) string {
+	return "t." + l.Q(schema.RoleID) + " = " + collated(l.Column(schema.RoleID), id)
 }
 
 // lockHolder locks the holder in a group and evaluates marker for it. It applies the assignments in
 // free if the result is markerFreed. LAST_INSERT_ID is then markerDuplicate, markerConflict or 0.
-func lockHolder(l *engine.Layout, group, marker, free string) []string {
+func lockHolder(l *schema.Layout, group, marker, free string) []string {
 	return []string{
 		findHolder(l, group, "TRUE"),
 		readHolder(l, fmt.Sprintf("IF(%s, %s, NULL)", l.HasKey(group), marker), " FOR UPDATE"),
@@ -60,10 +60,10 @@ func lockHolder(l *engine.Layout, group, marker, free string) []string {
 
 // findUnseen sets @settle_there to whether the key is taken. Unless @settle_word already says so, a
 // locking read then sets @settle_id. MariaDB would use no index for a search by LAST_INSERT_ID.
-func findUnseen(l *engine.Layout, lock string) string {
+func findUnseen(l *schema.Layout, lock string) string {
 	const unseen = "@settle_there AND NOT (@settle_word <=> " + markerDuplicate + ")"
 	return "SET @settle_there = (LAST_INSERT_ID() = " + markerDuplicate + ");\n" +
-		onMariaDBIf(unseen, fmt.Sprintf("SELECT t.%s INTO @settle_id FROM %s AS t WHERE %s%s", l.Q(engine.RoleID), l.Ref(), keyIf(l, unseen, "NULL"), lock))
+		onMariaDBIf(unseen, fmt.Sprintf("SELECT t.%s INTO @settle_id FROM %s AS t WHERE %s%s", l.Q(schema.RoleID), l.Ref(), keyIf(l, unseen, "NULL"), lock))
 }
 
 // holderResult returns the id of a duplicate after findUnseen.
@@ -71,14 +71,14 @@ const holderResult = "SELECT NULL, IF(@settle_there, @settle_id, NULL)"
 
 // keyIf selects the holder t in :group if a condition holds, and else searches for the key
 // otherwise. The condition is part of the search value, because InnoDB locks before it applies one.
-func keyIf(l *engine.Layout, condition, otherwise string) string {
-	key := l.In(engine.RoleUnique, ":unique")
+func keyIf(l *schema.Layout, condition, otherwise string) string {
+	key := l.In(schema.RoleUnique, ":unique")
 	return strings.Replace(l.HasKey(":group"), key, fmt.Sprintf("IF(%s, %s, %s)", condition, key, otherwise), 1)
 }
 
 // insertIf inserts row if a condition holds. rest follows the values. MariaDB gets INSERT ... VALUES,
 // because its INSERT ... SELECT holds the table's AUTO-INC lock while it waits.
-func insertIf(condition string, row *engine.Insertion, rest string) string {
+func insertIf(condition string, row *schema.Insertion, rest string) string {
 	return onMariaDBIf(condition, fmt.Sprintf("%s /*M! VALUES ( */ /*!80001 SELECT */ %s /*!80001 FROM DUAL WHERE %s */ /*M! ) */%s",
 		row.Head(), strings.Join(row.Values, ", "), condition, rest))
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks whether columns can store the values of a message or a settlement.
@@ -32,24 +32,24 @@ var isUUID = regexp.MustCompile(`^[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}$`)
 // maxDigits is the most digits before the point of a JSON number, which is stored as a double.
 const maxDigits = 309
 
-// Misfit implements engine.Dialect. Without strict mode, the server would truncate or replace such a
+// Misfit implements schema.Dialect. Without strict mode, the server would truncate or replace such a
 // value.
-func (dialect) Misfit(c engine.Column, text string) string {
+func (dialect) Misfit(c schema.Column, text string) string {
 	switch c.Kind {
-	case engine.KindInteger:
+	case schema.KindInteger:
 		return c.MisfitNumber(text)
-	case engine.KindText:
+	case schema.KindText:
 		if !utf8.ValidString(text) {
 			return "takes text, but the value is not valid UTF-8"
 		}
 		return c.Misfit(text, func(r rune) int { return dialect{}.Width(c, r) })
-	case engine.KindJSON:
-		return engine.MisfitJSON(text, maxDigits)
-	case engine.KindUUID:
+	case schema.KindJSON:
+		return schema.MisfitJSON(text, maxDigits)
+	case schema.KindUUID:
 		if !isUUID.MatchString(text) {
 			return "takes a uuid, but the value is not one"
 		}
-	case engine.KindBytes:
+	case schema.KindBytes:
 		if c.Bytes > 0 && len(text) > c.Bytes {
 			return fmt.Sprintf("holds at most %d bytes, but the value has %d", c.Bytes, len(text))
 		}
@@ -63,9 +63,9 @@ func (dialect) Misfit(c engine.Column, text string) string {
 // integerBytes is the size of each integer type.
 var integerBytes = map[string]int{"tinyint": 1, "smallint": 2, "mediumint": 3, "int": 4, "bigint": 8}
 
-// Narrows implements engine.Dialect. It describes conversions that a strict session rejects or that
+// Narrows implements schema.Dialect. It describes conversions that a strict session rejects or that
 // change values.
-func (dialect) Narrows(from, to engine.Column) string {
+func (dialect) Narrows(from, to schema.Column) string {
 	a, _, _ := strings.Cut(from.Type, " ")
 	b, _, _ := strings.Cut(to.Type, " ")
 	has := fmt.Sprintf("has the type %s", to.Exact)
@@ -74,28 +74,28 @@ func (dialect) Narrows(from, to engine.Column) string {
 	switch {
 	case from.Exact == to.Exact && from.Charset == to.Charset:
 		return ""
-	case to.Bytes > 0 && (from.Bytes == 0 || from.Bytes > to.Bytes) && from.Charset == to.Charset && (k == engine.KindText || k == engine.KindBytes):
+	case to.Bytes > 0 && (from.Bytes == 0 || from.Bytes > to.Bytes) && from.Charset == to.Charset && (k == schema.KindText || k == schema.KindBytes):
 		return fmt.Sprintf("holds %d bytes, fewer than the queue's column", to.Bytes)
-	case k == engine.KindText && into == engine.KindText:
+	case k == schema.KindText && into == schema.KindText:
 		if to.Charset != from.Charset && !strings.HasPrefix(to.Charset, utf8mb4) {
 			return fmt.Sprintf("has the character set %s, but the queue's column has %s", to.Charset, from.Charset)
 		}
 		return ""
-	case k == engine.KindInteger && into == engine.KindInteger:
+	case k == schema.KindInteger && into == schema.KindInteger:
 		if integerBytes[b] > integerBytes[a] && !isUnsigned(to) || integerBytes[b] >= integerBytes[a] && isUnsigned(from) == isUnsigned(to) {
 			return ""
 		}
-	case k == engine.KindTime && into == engine.KindTime && a == b:
+	case k == schema.KindTime && into == schema.KindTime && a == b:
 		if to.Digits >= from.Digits {
 			return ""
 		}
-	case k == engine.KindBytes && into == engine.KindBytes, k == engine.KindJSON && into == engine.KindText && strings.HasPrefix(to.Charset, utf8mb4):
+	case k == schema.KindBytes && into == schema.KindBytes, k == schema.KindJSON && into == schema.KindText && strings.HasPrefix(to.Charset, utf8mb4):
 		return ""
-	case len(from.Labels) > 0 && into == engine.KindText:
+	case len(from.Labels) > 0 && into == schema.KindText:
 		return ""
 	case len(from.Labels) > 0 && len(to.Labels) > 0 && !slices.ContainsFunc(from.Labels, func(l string) bool { return !slices.Contains(to.Labels, l) }):
 		return ""
-	case k == engine.KindOther && into == engine.KindOther && a == b && len(to.Labels) == 0:
+	case k == schema.KindOther && into == schema.KindOther && a == b && len(to.Labels) == 0:
 		// Only the size differs, and the server rounds.
 		return ""
 	}
@@ -104,7 +104,7 @@ func (dialect) Narrows(from, to engine.Column) string {
 
 // bounds returns the range of an integer column, limited to int64. It returns zeros for a signed
 // bigint and for other types.
-func bounds(c engine.Column) (least, greatest int64) {
+func bounds(c schema.Column) (least, greatest int64) {
 	name, _, _ := strings.Cut(c.Type, " ")
 	bits := map[string]int{"tinyint": 8, "smallint": 16, "mediumint": 24, "int": 32, "bigint": 64}[name]
 	switch {
@@ -119,6 +119,6 @@ func bounds(c engine.Column) (least, greatest int64) {
 }
 
 // Header returns the text of a header.
-func (dialect) Header(_ engine.Column, ref, name string) string {
+func (dialect) Header(_ schema.Column, ref, name string) string {
 	return fmt.Sprintf("JSON_UNQUOTE(JSON_EXTRACT(IF(JSON_VALID(%s), %[1]s, NULL), %s))", ref, literal(`$."`+name+`"`))
 }

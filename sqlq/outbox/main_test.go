@@ -20,6 +20,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -132,7 +133,7 @@ func connect(s store) (*database, error) {
 			if err != nil {
 				return transaction{}, err
 			}
-			return transaction{engine.SQLTx(tx), tx.Commit, tx.Rollback}, nil
+			return transaction{driver.SQLTx(tx), tx.Commit, tx.Rollback}, nil
 		}}, nil
 	case inPostgres:
 		db, err := s.openPostgres(postgres.Options{Poll: 50 * time.Millisecond})

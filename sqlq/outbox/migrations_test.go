@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/testkit/sqltest"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -41,6 +41,6 @@ func TestDiff_CreatesSideTableForCustomTable(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, lacks)
 		db.record(t, box, text("a"))
-		require.Equal(t, 1, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM "+engine.QuotedName(db.Database().Dialect, "", "events_relay")))
+		require.Equal(t, 1, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM "+schema.QuotedName(db.Database().Dialect, "", "events_relay")))
 	})
 }

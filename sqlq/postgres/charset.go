@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/text/encoding/charmap"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // sqlASCII is the encoding of a database that stores bytes without interpreting them.
@@ -22,8 +22,8 @@ var charsets = map[string]*charmap.Charmap{
 	"WIN1258": charmap.Windows1258, "KOI8R": charmap.KOI8R, "KOI8U": charmap.KOI8U,
 }
 
-// Width implements engine.Dialect.
-func (dialect) Width(c engine.Column, r rune) int {
+// Width implements schema.Dialect.
+func (dialect) Width(c schema.Column, r rune) int {
 	if set := charsets[c.Charset]; set != nil {
 		if _, ok := set.EncodeRune(r); !ok {
 			return 0

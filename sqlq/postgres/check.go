@@ -13,14 +13,15 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/connlimit"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // minVersion is the oldest server_version_num that supports all SQL in this package.
 const minVersion = 130000
 
-// Explain implements engine.Dialect.
+// Explain implements schema.Dialect.
 func (dialect) Explain(source string, err error) error {
 	configError := func(setting, reason, fix string) error {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix, Err: err}
@@ -68,22 +69,22 @@ func (dialect) Explain(source string, err error) error {
 	}
 }
 
-// Taken implements engine.Dialect.
+// Taken implements schema.Dialect.
 func (dialect) Taken(err error) bool { return sqlState(err) == "55P03" }
 
-// Waited implements engine.Server. The session may have a statement_timeout.
+// Waited implements schema.Server. The session may have a statement_timeout.
 func (dialect) Waited(err error) bool { return hasCode(err, codeQueryCanceled) }
 
 // checker runs the start-up checks on one connection and collects their warnings. It lives for one
 // call of Check or CheckPool.
 type checker struct {
 	c              *pgx.Conn
-	l              *engine.Layout
+	l              *schema.Layout
 	source         string
 	demand         connlimit.Pools
 	warnings       []error
 	rowSecurity    bool // row-level security applies to the user
-	missingIndexes []engine.Index
+	missingIndexes []schema.Index
 }
 
 func (k *checker) warn(format string, args ...any) {
@@ -102,10 +103,10 @@ func (k *checker) deadTable() any {
 	return nil
 }
 
-// Check implements engine.Dialect. It checks the server's settings, anything in the table that can
+// Check implements schema.Dialect. It checks the server's settings, anything in the table that can
 // block claims or settlements, and the indexes. It only reads the catalog and evaluates casts and
 // constraints on sample values, so it fires no trigger and advances no sequence.
-func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, source string) ([]error, error) {
+func (d dialect) Check(ctx context.Context, db driver.DB, l *schema.Layout, source string) ([]error, error) {
 	p, ok := db.(*pool)
 	if !ok {
 		return nil, nil
@@ -137,12 +138,12 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 }
 
 // CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
-func (dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]error, error) {
+func (dialect) CheckPool(ctx context.Context, db driver.DB, source string) ([]error, error) {
 	p, ok := db.(*pool)
 	if !ok {
 		return nil, nil
 	}
-	k := &checker{l: new(engine.Layout), source: source, demand: p.demand}
+	k := &checker{l: new(schema.Layout), source: source, demand: p.demand}
 	err := p.p.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
 		k.c = c.Conn()
 		return k.settings(ctx)

@@ -10,9 +10,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks that claims have the indexes they need, using the catalog and query plans.
@@ -22,16 +22,16 @@ import (
 // It checks the catalog first, because the planner may ignore an existing index if the table has
 // poor statistics. If a recommended index is absent, the plan shows whether another serves. With
 // row-level security only the catalog counts, because policies add conditions to the plan.
-func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layout, rowSecurity bool) ([]engine.Index, error) {
+func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *schema.Layout, rowSecurity bool) ([]schema.Index, error) {
 	needed := l.Indexes()
 	if len(needed) == 0 || l.Statements.Claim != "" {
 		return nil, nil
 	}
 	serve := needed[:1]
 	if l.FIFO {
-		serve = slices.DeleteFunc(slices.Clone(needed), func(i engine.Index) bool { return i.Suffix == "processed" || i.Suffix == "batch" })
+		serve = slices.DeleteFunc(slices.Clone(needed), func(i schema.Index) bool { return i.Suffix == "processed" || i.Suffix == "batch" })
 	}
-	var missing []engine.Index
+	var missing []schema.Index
 	for i := range serve {
 		there, err := hasIndex(ctx, c, l, &serve[i])
 		if err != nil {
@@ -56,7 +56,7 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layo
 	}
 	queries := []string{pickIDs(l, unleased(l, "t")).String()}
 	switch {
-	case l.FIFO && l.Has(engine.RoleKey):
+	case l.FIFO && l.Has(schema.RoleKey):
 		queries = []string{pickHeads(l), pickKeyHeads(l)}
 	case l.FIFO:
 		queries = []string{pickQueueHead(l)}
@@ -64,7 +64,7 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layo
 	for n, q := range queries {
 		// A locking scan keeps a partial index's predicate as a filter, which would look like a
 		// missing index.
-		text, args, err := engine.Compile(d, strings.ReplaceAll(q, claimLock, ""))
+		text, args, err := schema.Compile(d, strings.ReplaceAll(q, claimLock, ""))
 		if err != nil {
 			return nil, err
 		}
@@ -84,15 +84,15 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layo
 
 // hasIndex reports whether the table has a valid B-tree index that starts with the columns of i in
 // the same order, and has an equivalent predicate or none.
-func hasIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
+func hasIndex(ctx context.Context, c *pgx.Conn, l *schema.Layout, i *schema.Index) (there bool, err error) {
 	columns := make([]string, len(i.Columns))
 	options := make([]int16, len(i.Columns))
 	for n, r := range i.Columns {
 		columns[n] = l.ColumnName(r)
 		switch {
-		case r == engine.RolePriority:
+		case r == schema.RolePriority:
 			options[n] = 3 // DESC NULLS FIRST
-		case r == engine.RoleRetryAfter && nullsOrder(l) != "":
+		case r == schema.RoleRetryAfter && nullsOrder(l) != "":
 			options[n] = 2 // NULLS FIRST
 		}
 	}
@@ -120,7 +120,7 @@ func hasIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Inde
 
 // hasHeldIndex reports whether the table has the index of in-flight rows. It returns true if i is
 // another index. The plan cannot show this, because the planner may skip it for so few rows.
-func hasHeldIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
+func hasHeldIndex(ctx context.Context, c *pgx.Conn, l *schema.Layout, i *schema.Index) (there bool, err error) {
 	if i.Suffix != "held" {
 		return true, nil
 	}
@@ -186,7 +186,7 @@ type plan struct {
 
 // usesIndexes reports whether the plan avoids table scans, sorts (unless allowed), and filters that
 // discard processed rows or rows of other queues or keys.
-func (p *plan) usesIndexes(l *engine.Layout, allowSort bool) bool {
+func (p *plan) usesIndexes(l *schema.Layout, allowSort bool) bool {
 	switch p.Type {
 	case "Seq Scan", "Bitmap Heap Scan":
 		return false
@@ -195,9 +195,9 @@ func (p *plan) usesIndexes(l *engine.Layout, allowSort bool) bool {
 			return false
 		}
 	}
-	walks := []engine.Role{engine.RoleGroup, engine.RoleProcessedAt}
+	walks := []schema.Role{schema.RoleGroup, schema.RoleProcessedAt}
 	if strings.HasPrefix(p.Alias, "o") { // the alias for other rows with the same key
-		walks = append(walks, engine.RoleKey)
+		walks = append(walks, schema.RoleKey)
 	}
 	byID := strings.HasPrefix(p.Cond, "("+quoteIfNeeded(l.ID)+" = ") // reads one row
 	for _, r := range walks {

@@ -20,7 +20,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // metered opens the database with auto_explain enabled. The returned counter sums the pages that
@@ -359,7 +359,7 @@ func TestOpen_WarnsOfMissingIndexes(t *testing.T) {
 			drop := sqltest.One[string](t, &db.db, "SELECT coalesce(string_agg('DROP INDEX ' || indexname, ';'), 'SELECT 1') FROM pg_indexes WHERE schemaname = current_schema() AND tablename = 'jobs' AND indexname NOT LIKE '%pkey'")
 			sqltest.Exec(t, &db.db, drop)
 			warnings := sqltest.OpenWarnings(t, q, g.Options())
-			if len((&engine.Table{Table: g.Table}).Indexes()) == 0 {
+			if len((&schema.Table{Table: g.Table}).Indexes()) == 0 {
 				require.Empty(t, warnings, "the primary key is the order of claims")
 				return
 			}

@@ -11,7 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks row-level security. It must run at start, because later a row that a policy
@@ -31,9 +32,9 @@ var commandNames = map[string]string{"r": "SELECT", "a": "INSERT", "w": "UPDATE"
 // rowSecuritySQL reports whether the policies of table $1 apply to the user.
 const rowSecuritySQL = "SELECT coalesce(row_security_active(to_regclass($1::text)::oid), false)"
 
-// Hides implements engine.Dialect.
-func (d dialect) Hides(ctx context.Context, db engine.Execer, schema, table string) (reason, fix string, err error) {
-	ref := engine.QuotedName(d, schema, table)
+// Hides implements schema.Dialect.
+func (d dialect) Hides(ctx context.Context, db driver.Execer, schemaName, table string) (reason, fix string, err error) {
+	ref := schema.QuotedName(d, schemaName, table)
 	rows, err := db.Query(ctx, rowSecuritySQL, ref)
 	if err != nil {
 		return "", "", err

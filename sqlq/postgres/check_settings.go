@@ -8,8 +8,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks the server and the effective session settings, whether those come from the
@@ -49,7 +50,7 @@ func (k *checker) settings(ctx context.Context) error {
 		k.warn("synchronous_commit is off, so a server crash can undo the latest acks and redeliver their messages; turn it on")
 	}
 	l := k.l
-	if l.Has(engine.RolePriority) && l.Has(engine.RoleRetryAfter) && !l.Column(engine.RoleRetryAfter).NotNull {
+	if l.Has(schema.RolePriority) && l.Has(schema.RoleRetryAfter) && !l.Column(schema.RoleRetryAfter).NotNull {
 		k.warn("column %q is nullable in a table with priorities, so claims scan delayed rows; declare it NOT NULL", l.RetryAfter)
 	}
 	return k.connectionLimit(ctx)
@@ -87,7 +88,7 @@ func (k *checker) connectionWarning(ctx context.Context) (string, error) {
 
 // checkEncoding rejects a session whose client_encoding is not UTF8, because the server would
 // misread the driver's text. A SQL_ASCII database converts nothing, and is exempt.
-func checkEncoding(ctx context.Context, db engine.Execer) error {
+func checkEncoding(ctx context.Context, db driver.Execer) error {
 	rows, err := db.Query(ctx, "SELECT current_setting('client_encoding') WHERE current_setting('client_encoding') <> 'UTF8' AND current_setting('server_encoding') <> 'SQL_ASCII'")
 	if err != nil {
 		return err
@@ -112,8 +113,8 @@ const (
 	minStatementTimeout = time.Second
 )
 
-// Cuts implements [engine.Dialect]. Older servers lack transaction_timeout.
-func (dialect) Cuts(ctx context.Context, db engine.Execer) (all []engine.Cut, err error) {
+// Cuts implements [schema.Dialect]. Older servers lack transaction_timeout.
+func (dialect) Cuts(ctx context.Context, db driver.Execer) (all []schema.Cut, err error) {
 	rows, err := db.Query(ctx, `SELECT name, setting::bigint FROM pg_settings WHERE name IN ('idle_in_transaction_session_timeout', 'transaction_timeout') AND setting::bigint > 0`)
 	if err != nil {
 		return nil, err
@@ -128,7 +129,7 @@ func (dialect) Cuts(ctx context.Context, db engine.Execer) (all []engine.Cut, er
 		if name != "transaction_timeout" {
 			what = "a handler that is idle for longer between two queries loses its transaction"
 		}
-		all = append(all, engine.Cut{Setting: name, After: time.Duration(ms) * time.Millisecond, What: what, Fix: "set it to 0 for this user"})
+		all = append(all, schema.Cut{Setting: name, After: time.Duration(ms) * time.Millisecond, What: what, Fix: "set it to 0 for this user"})
 	}
 	return all, errors.Join(rows.Err(), rows.Close())
 }
@@ -146,7 +147,7 @@ func (k *checker) timeouts(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		k.warnings = append(k.warnings, engine.Cuts(cuts, k.source, k.l.Use.Timeout)...)
+		k.warnings = append(k.warnings, schema.Cuts(cuts, k.source, k.l.Use.Timeout)...)
 	}
 	if k.l.HoldsConn() && idle > 0 && idle < minIdleTimeout {
 		k.warn("idle_session_timeout is %v, but connections that hold locks are pinged only once a second; set it to %v or more for this user", idle, minIdleTimeout)
@@ -160,7 +161,7 @@ func (k *checker) timeouts(ctx context.Context) error {
 // timeZone warns if a time column has no time zone and the session's zone differs from UTC at any
 // time of the year.
 func (k *checker) timeZone(ctx context.Context) error {
-	for _, r := range []engine.Role{engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleExpiresAt} {
+	for _, r := range []schema.Role{schema.RoleRetryAfter, schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleExpiresAt} {
 		if !k.l.Has(r) || hasTimeZone(k.l.Column(r)) {
 			continue
 		}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
 )
 
@@ -14,7 +14,7 @@ type sharedQueries struct{ connExecer }
 
 func (k *checker) queries() sharedQueries { return sharedQueries{connExecer{k.c}} }
 
-func (c sharedQueries) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (c sharedQueries) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	return replay.Query(ctx, sql, args, func() (replay.Rows, error) { return c.connExecer.Query(ctx, sql, args...) })
 }
 
@@ -25,7 +25,7 @@ func sharedRow(ctx context.Context, c *pgx.Conn, sql string, args ...any) pgx.Ro
 }
 
 type firstRow struct {
-	rows engine.Rows
+	rows driver.Rows
 	err  error
 }
 

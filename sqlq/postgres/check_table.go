@@ -12,8 +12,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks for properties of the table that can block claims and settlements: its
@@ -31,9 +32,9 @@ func queryAll[T any](ctx context.Context, c *pgx.Conn, read func(pgx.Collectable
 	return slices.Clone(all), err
 }
 
-// Unsafe implements engine.Dialect.
-func (d dialect) Unsafe(ctx context.Context, db engine.Execer, schema, table string) (reason, fix string, refused bool, err error) {
-	ref := engine.QuotedName(d, schema, table)
+// Unsafe implements schema.Dialect.
+func (d dialect) Unsafe(ctx context.Context, db driver.Execer, schemaName, table string) (reason, fix string, refused bool, err error) {
+	ref := schema.QuotedName(d, schemaName, table)
 	rows, err := db.Query(ctx, `SELECT CASE WHEN EXISTS (SELECT FROM pg_partition_tree(c.oid) AS p JOIN pg_class AS x ON x.oid = p.relid WHERE x.relpersistence = 'u')
 		THEN 'u' ELSE relpersistence::text END FROM pg_class AS c WHERE oid = to_regclass($1::text)`, ref)
 	if err != nil {
@@ -76,18 +77,18 @@ func (k *checker) persistence(ctx context.Context) error {
 	return nil
 }
 
-// connExecer adapts a pgx connection to engine.Execer.
+// connExecer adapts a pgx connection to driver.Execer.
 type connExecer struct{ *pgx.Conn }
 
 func (n connExecer) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
 	return affected(n.Conn.Exec(ctx, sql, args...))
 }
 
-func (n connExecer) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (n connExecer) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	return rowsOf(n.Conn.Query(ctx, sql, args...))
 }
 
-func (n connExecer) Batch(ctx context.Context, steps []engine.Step) error {
+func (n connExecer) Batch(ctx context.Context, steps []driver.Step) error {
 	return pipeline(ctx, n.Conn, steps)
 }
 
@@ -97,8 +98,8 @@ func (k *checker) privileges(ctx context.Context) error {
 	type need struct{ table, privilege, column string }
 	var needs []need
 	l := k.l
-	for _, r := range engine.Roles() {
-		if l.Has(r) && r != engine.RoleCause {
+	for _, r := range schema.Roles() {
+		if l.Has(r) && r != schema.RoleCause {
 			needs = append(needs, need{l.Ref(), "SELECT", l.ColumnName(r)})
 		}
 	}
@@ -150,7 +151,7 @@ func (k *checker) rules(ctx context.Context) error {
 		FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = r.ev_class
 		WHERE r.ev_enabled IN ('O', 'A') AND (c.oid = to_regclass($1::text) AND (r.ev_type = '2' OR r.ev_type = '4' AND $3 OR r.ev_type = '3' AND (r.is_instead AND `+childless("$1::text")+` OR NOT r.is_instead AND $4))
 			OR c.oid = to_regclass($2::text) AND r.ev_type = '3')`,
-		k.l.Ref(), k.deadTable(), k.l.Deletes(), k.l.Has(engine.RoleUnique))
+		k.l.Ref(), k.deadTable(), k.l.Deletes(), k.l.Has(schema.RoleUnique))
 	if err != nil {
 		return err
 	}
@@ -241,7 +242,7 @@ func (k *checker) uniqueIndexes(ctx context.Context) error {
 // replicaIdentity rejects a table that is in a publication but has no usable replica identity. The
 // server then rejects every UPDATE and DELETE, even under EXPLAIN.
 func (k *checker) replicaIdentity(ctx context.Context) error {
-	column := k.l.Q(append(k.l.Writes(), engine.RoleID)[0])
+	column := k.l.Q(append(k.l.Writes(), schema.RoleID)[0])
 	plans := []string{fmt.Sprintf("EXPLAIN UPDATE %s SET %s = %s WHERE false", k.l.Ref(), column, column)}
 	if k.l.Deletes() {
 		plans = append(plans, fmt.Sprintf("EXPLAIN DELETE FROM %s WHERE false", k.l.Ref()))

@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks that the columns accept the values that the queue writes. The server evaluates
@@ -26,21 +26,21 @@ func isValueError(err error) bool {
 	return strings.HasPrefix(c, "22") || strings.HasPrefix(c, "23")
 }
 
-// Misfit implements engine.Dialect. It skips checks that need the server, such as domain constraints.
-func (dialect) Misfit(c engine.Column, text string) string {
+// Misfit implements schema.Dialect. It skips checks that need the server, such as domain constraints.
+func (dialect) Misfit(c schema.Column, text string) string {
 	if strings.IndexByte(text, 0) >= 0 || !utf8.ValidString(text) {
 		return "takes text, but the value contains a NUL byte or is not valid UTF-8"
 	}
 	switch k := c.Kind; {
 	case len(c.Labels) > 0 && !slices.Contains(c.Labels, text):
 		return fmt.Sprintf("has the type %s, which has no such value", c.Exact)
-	case k == engine.KindInteger:
+	case k == schema.KindInteger:
 		return c.MisfitNumber(text)
-	case k == engine.KindUUID && !isUUID.MatchString(text):
+	case k == schema.KindUUID && !isUUID.MatchString(text):
 		return "takes a uuid, but the value is not one"
 	case c.Type == "jsonb":
-		return engine.MisfitJSON(text, maxDigits)
-	case k == engine.KindJSON && !json.Valid([]byte(text)):
+		return schema.MisfitJSON(text, maxDigits)
+	case k == schema.KindJSON && !json.Valid([]byte(text)):
 		return "takes JSON, but the value is not valid JSON"
 	case c.Charset == "":
 		return ""
@@ -89,10 +89,10 @@ var plainGroup = regexp.MustCompile(`^[ -~]+$`)
 // groups rejects a group name that the Group column would reject or alter.
 func (k *checker) groups(ctx context.Context) error {
 	l := k.l
-	if !l.Has(engine.RoleGroup) {
+	if !l.Has(schema.RoleGroup) {
 		return nil
 	}
-	c := l.Column(engine.RoleGroup)
+	c := l.Column(schema.RoleGroup)
 	for i, value := range []string{l.GroupValue, l.Use.Dead} {
 		if value == "" || c.Exact == "text" && plainGroup.MatchString(value) {
 			continue
@@ -123,7 +123,7 @@ func (k *checker) groups(ctx context.Context) error {
 	}
 	var same bool
 	err = sharedRow(ctx, k.c, fmt.Sprintf("SELECT EXISTS (SELECT FROM (SELECT %s FROM %s WHERE false UNION ALL SELECT CAST(CAST($1 AS text) AS %s)) AS v(g) WHERE g = CAST(CAST($2 AS text) AS %s))",
-		l.Q(engine.RoleGroup), l.Ref(), c.Exact, c.Exact), l.Use.Dead, l.GroupValue).Scan(&same)
+		l.Q(schema.RoleGroup), l.Ref(), c.Exact, c.Exact), l.Use.Dead, l.GroupValue).Scan(&same)
 	if same {
 		return l.SameGroup(k.source)
 	}
@@ -137,7 +137,7 @@ func (k *checker) constraints(ctx context.Context) error {
 		if table == nil {
 			continue
 		}
-		checks, err := queryAll(ctx, k.c, pgx.RowToStructByPos[engine.Check], `SELECT c.conname::text, pg_get_expr(c.conbin, c.conrelid),
+		checks, err := queryAll(ctx, k.c, pgx.RowToStructByPos[schema.Check], `SELECT c.conname::text, pg_get_expr(c.conbin, c.conrelid),
 				(SELECT coalesce(array_agg(a.attname::text), '{}') FROM unnest(c.conkey) AS k(n) JOIN pg_attribute AS a ON a.attrelid = c.conrelid AND a.attnum = k.n)
 			FROM pg_constraint AS c WHERE c.conrelid = to_regclass($1::text) AND c.contype = 'c' AND `+enforced+` ORDER BY c.conname`, table)
 		if err != nil {
@@ -179,9 +179,9 @@ func (k *checker) domains(ctx context.Context) error {
 
 // domainCasts returns a query that casts the values of a state to their columns' domains, or "" if
 // no such column has a domain.
-func (k *checker) domainCasts(s engine.State) string {
+func (k *checker) domainCasts(s schema.State) string {
 	var columns []string
-	for _, r := range []engine.Role{engine.RoleGroup, engine.RoleAttempt, engine.RoleCause} {
+	for _, r := range []schema.Role{schema.RoleGroup, schema.RoleAttempt, schema.RoleCause} {
 		c := k.l.Column(r)
 		if !k.l.Has(r) || len(c.Labels) > 0 || typeModifier.ReplaceAllString(c.Exact, "") == c.Type {
 			continue
@@ -196,9 +196,9 @@ func (k *checker) domainCasts(s engine.State) string {
 
 var typeModifier = regexp.MustCompile(`\(\d+\)`)
 
-// Narrows implements engine.Dialect. It allows the server's implicit conversions that lose nothing.
-func (dialect) Narrows(from, to engine.Column) string {
-	if from.Exact == to.Exact || from.Type == to.Type && from.Kind == engine.KindTime && to.Digits >= from.Digits {
+// Narrows implements schema.Dialect. It allows the server's implicit conversions that lose nothing.
+func (dialect) Narrows(from, to schema.Column) string {
+	if from.Exact == to.Exact || from.Type == to.Type && from.Kind == schema.KindTime && to.Digits >= from.Digits {
 		return ""
 	}
 	width := map[string]int{"smallint": 1, "integer": 2, "bigint": 3}
@@ -206,10 +206,10 @@ func (dialect) Narrows(from, to engine.Column) string {
 	case width[from.Type] > 0 && (width[to.Type] >= width[from.Type] || to.Type == "numeric"):
 		return ""
 	case to.Charset != "" && to.Type != "name": // the length is checked earlier
-		if from.Kind != engine.KindBytes {
+		if from.Kind != schema.KindBytes {
 			return ""
 		}
-	case from.Kind == engine.KindJSON && to.Kind == engine.KindJSON, from.Type == to.Type && strings.HasPrefix(to.Exact, to.Type) && to.Exact == to.Type:
+	case from.Kind == schema.KindJSON && to.Kind == schema.KindJSON, from.Type == to.Type && strings.HasPrefix(to.Exact, to.Type) && to.Exact == to.Type:
 		return ""
 	}
 	return fmt.Sprintf("has the type %s", to.Exact)
@@ -217,16 +217,16 @@ func (dialect) Narrows(from, to engine.Column) string {
 
 // GuardPayload makes an insert fail once a bytea column has become text. The server would otherwise
 // store the bytes in hexadecimal.
-func (dialect) GuardPayload(l *engine.Layout, value string) string {
-	if l.Column(engine.RolePayload).Kind != engine.KindBytes {
+func (dialect) GuardPayload(l *schema.Layout, value string) string {
+	if l.Column(schema.RolePayload).Kind != schema.KindBytes {
 		return value
 	}
-	return fmt.Sprintf("coalesce(%s, (CAST(NULL AS %s)).%s)", value, l.Ref(), l.Q(engine.RolePayload))
+	return fmt.Sprintf("coalesce(%s, (CAST(NULL AS %s)).%s)", value, l.Ref(), l.Q(schema.RolePayload))
 }
 
 // Header returns the text of a header.
-func (dialect) Header(c engine.Column, ref, name string) string {
-	if c.Kind != engine.KindJSON {
+func (dialect) Header(c schema.Column, ref, name string) string {
+	if c.Kind != schema.KindJSON {
 		ref = cast("nullif("+ref+", '')", "json")
 	}
 	return ref + " ->> " + literal(name)

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file builds the SQL that finds and claims rows. Each query scans an index in claim order and
@@ -16,32 +16,32 @@ import (
 // A floor is the position in claim order from which a scan starts. In the SQL, a "line" is the
 // sequence of rows with one FIFO key, or the whole FIFO queue if it has no Key column.
 
-// Claim implements engine.Dialect.
-func (dialect) Claim(l *engine.Layout) engine.Claim {
+// Claim implements schema.Dialect.
+func (dialect) Claim(l *schema.Layout) schema.Claim {
 	switch {
 	case !l.FIFO:
-		return engine.Claim{Rows: leaseRows(l, pickIDs(l, unleased(l, "t")))}
-	case !l.Has(engine.RoleKey):
-		return engine.Claim{Guard: fifoGuard(l), Rows: leaseRows(l, query{text: pickQueueHead(l)})}
+		return schema.Claim{Rows: leaseRows(l, pickIDs(l, unleased(l, "t")))}
+	case !l.Has(schema.RoleKey):
+		return schema.Claim{Guard: fifoGuard(l), Rows: leaseRows(l, query{text: pickQueueHead(l)})}
 	default:
-		return engine.Claim{Guard: fifoGuard(l), Rows: leaseRows(l, query{text: pickHeads(l)}), Second: leaseRows(l, query{text: pickKeyHeads(l)})}
+		return schema.Claim{Guard: fifoGuard(l), Rows: leaseRows(l, query{text: pickHeads(l)}), Second: leaseRows(l, query{text: pickKeyHeads(l)})}
 	}
 }
 
 // leaseRows returns the UPDATE that leases the rows that ids selects.
-func leaseRows(l *engine.Layout, ids query) string {
-	set := fmt.Sprintf("%s = %s", l.Q(engine.RoleLockedUntil), later(l, engine.RoleLockedUntil, ":lease"))
-	if l.Has(engine.RoleAttempt) {
-		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), engine.ClaimedAttempt(l, "t."), set)
+func leaseRows(l *schema.Layout, ids query) string {
+	set := fmt.Sprintf("%s = %s", l.Q(schema.RoleLockedUntil), later(l, schema.RoleLockedUntil, ":lease"))
+	if l.Has(schema.RoleAttempt) {
+		set = fmt.Sprintf("%s = %s, %s", l.Q(schema.RoleAttempt), schema.ClaimedAttempt(l, "t."), set)
 	}
 	// The token is NULL if a trigger has kept the old value.
-	fields := l.FieldsWith("t", map[engine.Role]string{
-		engine.RoleLockedUntil: fmt.Sprintf("CASE WHEN t.%s > %s THEN %s END", l.Q(engine.RoleLockedUntil), nowIn(l.Column(engine.RoleLockedUntil)), l.Out(engine.RoleLockedUntil, "t")),
+	fields := l.FieldsWith("t", map[schema.Role]string{
+		schema.RoleLockedUntil: fmt.Sprintf("CASE WHEN t.%s > %s THEN %s END", l.Q(schema.RoleLockedUntil), nowIn(l.Column(schema.RoleLockedUntil)), l.Out(schema.RoleLockedUntil, "t")),
 	})
-	return fmt.Sprintf("%sUPDATE %s AS t SET %s WHERE t.%s = ANY(ARRAY(%s)) RETURNING %s", ids.with, l.Ref(), engine.RecordClaim(l, "t.")+set, l.Q(engine.RoleID), ids.text, strings.Join(fields, ", "))
+	return fmt.Sprintf("%sUPDATE %s AS t SET %s WHERE t.%s = ANY(ARRAY(%s)) RETURNING %s", ids.with, l.Ref(), schema.RecordClaim(l, "t.")+set, l.Q(schema.RoleID), ids.text, strings.Join(fields, ", "))
 }
 
-func later(l *engine.Layout, r engine.Role, micros string) string {
+func later(l *schema.Layout, r schema.Role, micros string) string {
 	return dialect{}.Later(l.Column(r), micros)
 }
 
@@ -51,15 +51,15 @@ type query struct{ with, text string }
 func (q query) String() string { return q.with + q.text }
 
 // pickIDs locks up to :limit due rows that meet a filter, and selects their ids in claim order.
-func pickIDs(l *engine.Layout, filter string) query {
-	return pick(l, ":limit", filter, claimLock, "t."+l.Q(engine.RoleID)+" AS settle_a")
+func pickIDs(l *schema.Layout, filter string) query {
+	return pick(l, ":limit", filter, claimLock, "t."+l.Q(schema.RoleID)+" AS settle_a")
 }
 
 // pick selects exprs from up to limit due rows that meet a filter, in claim order. If one index
 // scan cannot produce that order, it concatenates several.
-func pick(l *engine.Layout, limit, filter, locking string, exprs ...string) query {
+func pick(l *schema.Layout, limit, filter, locking string, exprs ...string) query {
 	limit = limitOf(limit)
-	if l.Has(engine.RolePriority) {
+	if l.Has(schema.RolePriority) {
 		return pickLevels(l, limit, filter, locking, exprs)
 	}
 	columns := strings.Join(exprs, ", ")
@@ -67,12 +67,12 @@ func pick(l *engine.Layout, limit, filter, locking string, exprs ...string) quer
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT %s%s", columns, l.Ref(),
 			where(l.Mine("t"), when, filter), order(l, "t"), limit, locking)
 	}
-	if !l.Has(engine.RoleRetryAfter) {
+	if !l.Has(schema.RoleRetryAfter) {
 		return query{text: part(fromFloor(l, "t"), limit)}
 	}
-	at := "t." + l.Q(engine.RoleRetryAfter)
+	at := "t." + l.Q(schema.RoleRetryAfter)
 	due := where(at+" <= "+dueBy(l), fromFloor(l, "t"))
-	if l.Column(engine.RoleRetryAfter).NotNull {
+	if l.Column(schema.RoleRetryAfter).NotNull {
 		return query{text: part(due, limit)}
 	}
 	return concatPicks(part(at+" IS NULL", limit), part(due, remainingLimit(limit)))
@@ -105,25 +105,25 @@ func remainingLimit(limit string) string {
 
 // pickLevels is pick for a table with priorities. It scans each priority separately, highest first,
 // so that it need not read the delayed rows of a high priority. NULL priorities come last.
-func pickLevels(l *engine.Layout, limit, filter, locking string, exprs []string) query {
+func pickLevels(l *schema.Layout, limit, filter, locking string, exprs []string) query {
 	var names []string
 	for _, e := range exprs {
 		names = append(names, "r."+e[strings.LastIndexByte(e, ' ')+1:]) // each ends with AS and a name
 	}
-	priority := l.Q(engine.RolePriority)
+	priority := l.Q(schema.RolePriority)
 	inLevel := func(level, above, order, limit string) string {
 		// No index supports the due condition here. The shared poll needs only one row, and if the
 		// first row is not due, none is.
 		if l.Early() && nullsOrder(l) != "" {
 			return fmt.Sprintf("SELECT %s FROM (SELECT t.%s FROM %s AS t WHERE %s ORDER BY %s LIMIT 1) AS t WHERE %s", strings.Join(exprs, ", "),
-				l.Q(engine.RoleRetryAfter), l.Ref(), where(l.Mine("t"), "t."+priority+level), order, due(l, "t"))
+				l.Q(schema.RoleRetryAfter), l.Ref(), where(l.Mine("t"), "t."+priority+level), order, due(l, "t"))
 		}
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT %s%s", strings.Join(exprs, ", "), l.Ref(),
 			where(l.Mine("t"), "t."+priority+level, due(l, "t"), above, filter), order, limit, locking)
 	}
 	all := fmt.Sprintf("SELECT %s FROM (%s) AS v CROSS JOIN LATERAL (%s) AS r LIMIT %s", strings.Join(names, ", "),
 		priorityLevels(l), inLevel(" = v.p", fromLevelFloor(l), order(l, "t"), limit), limit)
-	if l.Column(engine.RolePriority).NotNull {
+	if l.Column(schema.RolePriority).NotNull {
 		return query{text: all}
 	}
 	return concatPicks(all, inLevel(" IS NULL", "", orderLevel(l), remainingLimit(limit)))
@@ -132,8 +132,8 @@ func pickLevels(l *engine.Layout, limit, filter, locking string, exprs []string)
 // priorityLevels selects each priority p with its floor, highest first. If :floors is set, these
 // are its entries, preceded by the highest priority in the table if that is above them. Otherwise
 // it finds all priorities, with one index lookup each.
-func priorityLevels(l *engine.Layout) string {
-	p := l.Q(engine.RolePriority)
+func priorityLevels(l *schema.Layout) string {
+	p := l.Q(schema.RolePriority)
 	floors := cast(cast(":floors", "text"), "jsonb")
 	at := func(n int) string {
 		return fmt.Sprintf("CAST(e ->> %d AS %s)", n, [...]string{"bigint", "bigint", "text"}[n])
@@ -156,46 +156,46 @@ func priorityLevels(l *engine.Layout) string {
 }
 
 // dueBy returns the time up to which rows are due.
-func dueBy(l *engine.Layout) string {
+func dueBy(l *schema.Layout) string {
 	if l.Early() {
-		return later(l, engine.RoleRetryAfter, ":delay")
+		return later(l, schema.RoleRetryAfter, ":delay")
 	}
-	return nowIn(l.Column(engine.RoleRetryAfter))
+	return nowIn(l.Column(schema.RoleRetryAfter))
 }
 
 // due returns the condition that a row is due.
-func due(l *engine.Layout, alias string) string {
-	if !l.Has(engine.RoleRetryAfter) {
+func due(l *schema.Layout, alias string) string {
+	if !l.Has(schema.RoleRetryAfter) {
 		return ""
 	}
-	c := alias + "." + l.Q(engine.RoleRetryAfter)
-	if l.Column(engine.RoleRetryAfter).NotNull {
+	c := alias + "." + l.Q(schema.RoleRetryAfter)
+	if l.Column(schema.RoleRetryAfter).NotNull {
 		return c + " <= " + dueBy(l)
 	}
 	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, dueBy(l))
 }
 
 // unleased returns the condition that a row has no current lease.
-func unleased(l *engine.Layout, alias string) string {
-	if !l.Has(engine.RoleLockedUntil) {
+func unleased(l *schema.Layout, alias string) string {
+	if !l.Has(schema.RoleLockedUntil) {
 		return ""
 	}
-	c := alias + "." + l.Q(engine.RoleLockedUntil)
-	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, nowIn(l.Column(engine.RoleLockedUntil)))
+	c := alias + "." + l.Q(schema.RoleLockedUntil)
+	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, nowIn(l.Column(schema.RoleLockedUntil)))
 }
 
 // order returns the claim order of rows with the same priority.
-func order(l *engine.Layout, alias string) string {
-	id := alias + "." + l.Q(engine.RoleID)
-	if !l.Has(engine.RoleRetryAfter) {
+func order(l *schema.Layout, alias string) string {
+	id := alias + "." + l.Q(schema.RoleID)
+	if !l.Has(schema.RoleRetryAfter) {
 		return id
 	}
-	return alias + "." + l.Q(engine.RoleRetryAfter) + nullsOrder(l) + ", " + id
+	return alias + "." + l.Q(schema.RoleRetryAfter) + nullsOrder(l) + ", " + id
 }
 
 // nullsOrder returns the clause that sorts a NULL RetryAfter first within a priority, if needed.
-func nullsOrder(l *engine.Layout) string {
-	if l.Has(engine.RolePriority) && l.Has(engine.RoleRetryAfter) && !l.Column(engine.RoleRetryAfter).NotNull {
+func nullsOrder(l *schema.Layout) string {
+	if l.Has(schema.RolePriority) && l.Has(schema.RoleRetryAfter) && !l.Column(schema.RoleRetryAfter).NotNull {
 		return " NULLS FIRST"
 	}
 	return ""
@@ -203,8 +203,8 @@ func nullsOrder(l *engine.Layout) string {
 
 // orderLevel is order for rows with a NULL priority. It includes the priority, so that the planner
 // matches it to the index.
-func orderLevel(l *engine.Layout) string {
-	return "t." + l.Q(engine.RolePriority) + " DESC, " + order(l, "t")
+func orderLevel(l *schema.Layout) string {
+	return "t." + l.Q(schema.RolePriority) + " DESC, " + order(l, "t")
 }
 
 func where(conditions ...string) string {
@@ -229,13 +229,13 @@ func unindexed(conditions ...string) string {
 
 // minID returns the lowest value of the ID column's type. It returns "" for other types than
 // integer, text and uuid; claims on such a table use no floor.
-func minID(l *engine.Layout) string {
-	switch l.Column(engine.RoleID).Kind {
-	case engine.KindInteger:
+func minID(l *schema.Layout) string {
+	switch l.Column(schema.RoleID).Kind {
+	case schema.KindInteger:
 		return "-9223372036854775808"
-	case engine.KindText:
+	case schema.KindText:
 		return "''"
-	case engine.KindUUID:
+	case schema.KindUUID:
 		return "CAST('00000000-0000-0000-0000-000000000000' AS uuid)"
 	}
 	return ""
@@ -243,32 +243,32 @@ func minID(l *engine.Layout) string {
 
 // fromFloor returns the condition that a row is at or after (:floor, :floor_id) in claim order.
 // NULL parameters match all rows.
-func fromFloor(l *engine.Layout, alias string) string {
+func fromFloor(l *schema.Layout, alias string) string {
 	if minID(l) == "" || l.Early() {
 		return ""
 	}
-	id := alias + "." + l.Q(engine.RoleID)
-	from := fmt.Sprintf("coalesce(%s, %s)", l.In(engine.RoleID, ":floor_id"), minID(l))
-	if !l.Has(engine.RoleRetryAfter) {
+	id := alias + "." + l.Q(schema.RoleID)
+	from := fmt.Sprintf("coalesce(%s, %s)", l.In(schema.RoleID, ":floor_id"), minID(l))
+	if !l.Has(schema.RoleRetryAfter) {
 		return id + " >= " + from
 	}
-	return fmt.Sprintf("(%s.%s, %s) >= (%s, %s)", alias, l.Q(engine.RoleRetryAfter), id, floorTime(l, cast(":floor", "bigint")), from)
+	return fmt.Sprintf("(%s.%s, %s) >= (%s, %s)", alias, l.Q(schema.RoleRetryAfter), id, floorTime(l, cast(":floor", "bigint")), from)
 }
 
 // floorTime converts a floor in microseconds to a timestamp. NULL becomes -infinity, as does a
 // value too low for the server's timestamp arithmetic.
-func floorTime(l *engine.Layout, micros string) string {
-	t := l.Column(engine.RoleRetryAfter).Type
+func floorTime(l *schema.Layout, micros string) string {
+	t := l.Column(schema.RoleRetryAfter).Type
 	return fmt.Sprintf("CASE WHEN coalesce(%s, -200000000000000000) <= -200000000000000000 THEN '-infinity' ELSE CAST('epoch' AS %s) + greatest(%s, -200000000000000000) * interval '1 microsecond' END", micros, t, micros)
 }
 
 // fromLevelFloor is fromFloor for a row v of priorityLevels.
-func fromLevelFloor(l *engine.Layout) string {
-	if minID(l) == "" || l.Early() || !l.Has(engine.RoleRetryAfter) || !l.Column(engine.RoleRetryAfter).NotNull {
+func fromLevelFloor(l *schema.Layout) string {
+	if minID(l) == "" || l.Early() || !l.Has(schema.RoleRetryAfter) || !l.Column(schema.RoleRetryAfter).NotNull {
 		return ""
 	}
-	return fmt.Sprintf("(t.%s, t.%s) >= (%s, coalesce(%s, %s))", l.Q(engine.RoleRetryAfter), l.Q(engine.RoleID),
-		floorTime(l, "v.settle_floor"), l.In(engine.RoleID, "v.settle_id"), minID(l))
+	return fmt.Sprintf("(t.%s, t.%s) >= (%s, coalesce(%s, %s))", l.Q(schema.RoleRetryAfter), l.Q(schema.RoleID),
+		floorTime(l, "v.settle_floor"), l.In(schema.RoleID, "v.settle_id"), minID(l))
 }
 
 // fifoGuard returns the statement that serializes the claims of a FIFO queue. Concurrent claims do
@@ -276,11 +276,11 @@ func fromLevelFloor(l *engine.Layout) string {
 //
 // Every release locks the table's name as it is spelled. A table without a Schema also locks its
 // full name, which excludes the processes that spell it out.
-func fifoGuard(l *engine.Layout) string {
+func fifoGuard(l *schema.Layout) string {
 	var locks []string
-	for _, schema := range slices.Compact([]string{l.Schema, l.Place()}) {
-		name := literal("settle fifo " + engine.QuotedName(dialect{}, schema, l.Name) + " ")
-		if l.Has(engine.RoleGroup) {
+	for _, schemaName := range slices.Compact([]string{l.Schema, l.Place()}) {
+		name := literal("settle fifo " + schema.QuotedName(dialect{}, schemaName, l.Name) + " ")
+		if l.Has(schema.RoleGroup) {
 			name = "concat(" + name + ", " + cast(":group", "text") + ")"
 		}
 		locks = append(locks, "pg_advisory_xact_lock(hashtextextended("+name+", 0))")
@@ -291,29 +291,29 @@ func fifoGuard(l *engine.Layout) string {
 // keyInFlight returns the condition that a row that matches sameKey is leased. OFFSET 0 keeps the
 // planner from making it a join. If the statistics say that few rows have a key, that join would
 // scan all rows with a key once per key.
-func keyInFlight(l *engine.Layout, sameKey string) string {
+func keyInFlight(l *schema.Layout, sameKey string) string {
 	return fmt.Sprintf("EXISTS (SELECT 1 FROM %s AS o WHERE %s OFFSET 0)", l.Ref(),
-		where(l.Mine("o"), sameKey, fmt.Sprintf("o.%s > %s", l.Q(engine.RoleLockedUntil), nowIn(l.Column(engine.RoleLockedUntil)))))
+		where(l.Mine("o"), sameKey, fmt.Sprintf("o.%s > %s", l.Q(schema.RoleLockedUntil), nowIn(l.Column(schema.RoleLockedUntil)))))
 }
 
 // headID selects the id of the first row that matches sameKey.
-func headID(l *engine.Layout, sameKey string) string {
-	return fmt.Sprintf("(SELECT o.%s FROM %s AS o WHERE %s ORDER BY %s LIMIT 1)", l.Q(engine.RoleID), l.Ref(),
+func headID(l *schema.Layout, sameKey string) string {
+	return fmt.Sprintf("(SELECT o.%s FROM %s AS o WHERE %s ORDER BY %s LIMIT 1)", l.Q(schema.RoleID), l.Ref(),
 		where(l.Mine("o"), sameKey), order(l, "o"))
 }
 
 // pickQueueHead selects the first row of a FIFO queue without keys, unless any row is in flight.
-func pickQueueHead(l *engine.Layout) string {
-	id := "t." + l.Q(engine.RoleID)
+func pickQueueHead(l *schema.Layout) string {
+	id := "t." + l.Q(schema.RoleID)
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s LIMIT least(%s, 1)%s", id, l.Ref(),
 		where(id+" = "+headID(l, ""), unindexed(l.Mine("t"), due(l, "t")), "NOT "+keyInFlight(l, "")), cast(":limit", "bigint"), claimLock)
 }
 
 // pickHeads scans the first :scan due rows, and selects those that have no key or are the first of
 // a key with no row in flight.
-func pickHeads(l *engine.Layout) string {
-	id := l.Q(engine.RoleID)
-	key := l.Q(engine.RoleKey)
+func pickHeads(l *schema.Layout) string {
+	id := l.Q(schema.RoleID)
+	key := l.Q(schema.RoleKey)
 	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT %s",
 		id, key, l.Ref(), where(l.Mine("t"), due(l, "t"), fromFloor(l, "t"), unleased(l, "t")), order(l, "t"), cast(":scan", "bigint"))
 	if l.Runs {
@@ -331,8 +331,8 @@ func pickHeads(l *engine.Layout) string {
 //
 // The server reads a WITH query in order and only as far as needed. An ORDER BY would make it read
 // all candidates, even if the first rows have no key.
-func pickRuns(l *engine.Layout, first string) string {
-	sameKey := "o." + l.Q(engine.RoleKey) + " = k.line"
+func pickRuns(l *schema.Layout, first string) string {
+	sameKey := "o." + l.Q(schema.RoleKey) + " = k.line"
 	return fmt.Sprintf("WITH settle_first AS MATERIALIZED (SELECT f.id, f.line, row_number() OVER () AS n FROM (%s) AS f), "+
 		"settle_run AS MATERIALIZED (SELECT c.* FROM settle_first AS c WHERE c.line IS NULL OR c.line IN (SELECT k.line FROM (SELECT DISTINCT d.line FROM settle_first AS d WHERE d.line IS NOT NULL) AS k "+
 		"WHERE NOT %s AND %s IN (SELECT i.id FROM settle_first AS i)) LIMIT %s), "+
@@ -343,16 +343,16 @@ func pickRuns(l *engine.Layout, first string) string {
 }
 
 // lockIDs locks the rows that ids selects, skipping locked ones, and selects their ids.
-func lockIDs(l *engine.Layout, ids string) string {
-	id := "t." + l.Q(engine.RoleID)
+func lockIDs(l *schema.Layout, ids string) string {
+	id := "t." + l.Q(schema.RoleID)
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s%s", id, l.Ref(), where(id+" = ANY(ARRAY("+ids+"))", unindexed(due(l, "t"), unleased(l, "t"))), claimLock)
 }
 
 // pickKeyHeads examines the first row of every key. It is the fallback for when every row that
 // pickHeads scans has a key with a row in flight.
-func pickKeyHeads(l *engine.Layout) string {
-	id := l.Q(engine.RoleID)
-	key := l.Q(engine.RoleKey)
+func pickKeyHeads(l *schema.Layout) string {
+	id := l.Q(schema.RoleID)
+	key := l.Q(schema.RoleKey)
 	next := func(more string) string {
 		return fmt.Sprintf("(SELECT t.%s FROM %s AS t WHERE %s ORDER BY t.%s LIMIT 1)", key, l.Ref(), where(l.Mine("t"), more), key)
 	}
@@ -371,37 +371,37 @@ func pickKeyHeads(l *engine.Layout) string {
 const maxKeylessScan = 20_000
 
 // pickKeyless selects rows without a key. An outbox needs it, because a key's rows can wait for hours.
-func pickKeyless(l *engine.Layout) string {
+func pickKeyless(l *schema.Layout) string {
 	return fmt.Sprintf("SELECT c.id FROM (SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT %d) AS c WHERE c.line IS NULL",
-		l.Q(engine.RoleID), l.Q(engine.RoleKey), l.Ref(), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), order(l, "t"), maxKeylessScan)
+		l.Q(schema.RoleID), l.Q(schema.RoleKey), l.Ref(), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), order(l, "t"), maxKeylessScan)
 }
 
 // maxDueScan is the number of due rows that Due examines.
 const maxDueScan = 1000
 
-// Due implements engine.Dialect. It takes the earlier of two times: when the first lease on a due
+// Due implements schema.Dialect. It takes the earlier of two times: when the first lease on a due
 // row expires, and when the first delayed row becomes due.
-func (dialect) Due(l *engine.Layout) string {
+func (dialect) Due(l *schema.Layout) string {
 	freed := "CAST('-infinity' AS timestamptz)"
-	if l.Has(engine.RoleLockedUntil) {
-		freed = "coalesce(" + asTimestamptz(l, engine.RoleLockedUntil) + ", '-infinity')"
+	if l.Has(schema.RoleLockedUntil) {
+		freed = "coalesce(" + asTimestamptz(l, schema.RoleLockedUntil) + ", '-infinity')"
 	}
 	queries := []string{pick(l, fmt.Sprint(maxDueScan), "", "", freed+" AS settle_a").String()}
-	if l.Has(engine.RoleLockedUntil) { // a free row may follow maxDueScan leased ones
+	if l.Has(schema.RoleLockedUntil) { // a free row may follow maxDueScan leased ones
 		queries = append(queries, pick(l, "1", unleased(l, "t"), "", "CAST('-infinity' AS timestamptz) AS settle_a").String())
 	}
-	if l.Has(engine.RoleRetryAfter) {
-		at := "t." + l.Q(engine.RoleRetryAfter)
+	if l.Has(schema.RoleRetryAfter) {
+		at := "t." + l.Q(schema.RoleRetryAfter)
 		next := func(level, order string) string {
-			return fmt.Sprintf("SELECT %s AS settle_a FROM %s AS t WHERE %s ORDER BY %s LIMIT 1", asTimestamptz(l, engine.RoleRetryAfter), l.Ref(),
+			return fmt.Sprintf("SELECT %s AS settle_a FROM %s AS t WHERE %s ORDER BY %s LIMIT 1", asTimestamptz(l, schema.RoleRetryAfter), l.Ref(),
 				where(l.Mine("t"), level, at+" > "+dueBy(l)), order)
 		}
-		switch priority := "t." + l.Q(engine.RolePriority); {
-		case !l.Has(engine.RolePriority):
+		switch priority := "t." + l.Q(schema.RolePriority); {
+		case !l.Has(schema.RolePriority):
 			queries = append(queries, next("", order(l, "t")))
 		default:
 			queries = append(queries, fmt.Sprintf("SELECT r.settle_a FROM (%s) AS v CROSS JOIN LATERAL (%s) AS r", priorityLevels(l), next(priority+" = v.p", order(l, "t"))))
-			if !l.Column(engine.RolePriority).NotNull {
+			if !l.Column(schema.RolePriority).NotNull {
 				queries = append(queries, next(priority+" IS NULL", orderLevel(l)))
 			}
 		}
@@ -416,17 +416,17 @@ func (dialect) Due(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT %s, %s FROM (%s) AS a", in(""), in(" FILTER (WHERE settle_a > "+now+")"), strings.Join(queries, " UNION ALL "))
 }
 
-// Stirring implements engine.Dialect. It selects one row per group. That LIMIT keeps the planner
+// Stirring implements schema.Dialect. It selects one row per group. That LIMIT keeps the planner
 // from joining the groups with the whole table. The planner sees no floors and no delay. With their
 // values the query would look cheaper than its generic plan, so the server would plan every call.
-func (dialect) Stirring(l *engine.Layout) string {
+func (dialect) Stirring(l *schema.Layout) string {
 	text := fmt.Sprintf("SELECT s.settle_n - 1 FROM jsonb_array_elements_text(%s) WITH ORDINALITY AS s(settle_group, settle_n) CROSS JOIN LATERAL (%s) AS f",
-		cast(cast(":groups", "text"), "jsonb"), pick(l.InRound(engine.PerRow("group")), "1", "", "", "1 AS settle_a"))
+		cast(cast(":groups", "text"), "jsonb"), pick(l.InRound(schema.PerRow("group")), "1", "", "", "1 AS settle_a"))
 	return strings.ReplaceAll(text, cast(":delay", "bigint"), opaque(":delay", "bigint"))
 }
 
 // asTimestamptz returns a time column of row t as a timestamptz.
-func asTimestamptz(l *engine.Layout, r engine.Role) string {
+func asTimestamptz(l *schema.Layout, r schema.Role) string {
 	ref := "t." + l.Q(r)
 	if hasTimeZone(l.Column(r)) {
 		return ref
@@ -434,14 +434,14 @@ func asTimestamptz(l *engine.Layout, r engine.Role) string {
 	return "(" + ref + " AT TIME ZONE 'UTC')"
 }
 
-// LockRows implements engine.Server.
-func (dialect) LockRows(l *engine.Layout, limit string) string {
+// LockRows implements schema.Server.
+func (dialect) LockRows(l *schema.Layout, limit string) string {
 	return pick(l, limit, "", claimLock, append(aliasedFields(l), transactionID+" AS settle_transaction")...).String()
 }
 
-// Peek implements engine.Dialect.
-func (dialect) Peek(l *engine.Layout, hold bool) []string {
-	id := l.Out(engine.RoleID, "t")
+// Peek implements schema.Dialect.
+func (dialect) Peek(l *schema.Layout, hold bool) []string {
+	id := l.Out(schema.RoleID, "t")
 	locking := ""
 	if hold {
 		locking = claimLock
@@ -450,33 +450,33 @@ func (dialect) Peek(l *engine.Layout, hold bool) []string {
 	switch {
 	case !l.FIFO:
 		return []string{pick(l, ":limit", unleased(l, "t"), locking, id+" AS settle_a").String()}
-	case !l.Has(engine.RoleKey):
+	case !l.Has(schema.RoleKey):
 		queries = []string{pickQueueHead(l)}
 	default:
 		queries = []string{pickHeads(l), pickKeyHeads(l)}
 	}
 	for i, ids := range queries {
-		queries[i] = fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = ANY(ARRAY(%s)) ORDER BY %s%s", id, l.Ref(), l.Q(engine.RoleID), ids, order(l, "t"), locking)
+		queries[i] = fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = ANY(ARRAY(%s)) ORDER BY %s%s", id, l.Ref(), l.Q(schema.RoleID), ids, order(l, "t"), locking)
 	}
 	return queries
 }
 
-// Among implements engine.Dialect.
-func (dialect) Among(l *engine.Layout, id string) string {
+// Among implements schema.Dialect.
+func (dialect) Among(l *schema.Layout, id string) string {
 	return id + " = ANY(" + idArray(l, ":among") + ")"
 }
 
 // idArray casts a list parameter to an array that can be compared with the ID column.
-func idArray(l *engine.Layout, param string) string {
+func idArray(l *schema.Layout, param string) string {
 	ids := cast(param, listType(l, "id"))
-	if c := l.Column(engine.RoleID); c.Kind != engine.KindInteger {
+	if c := l.Column(schema.RoleID); c.Kind != schema.KindInteger {
 		ids = cast(ids, c.Type+"[]")
 	}
 	return ids
 }
 
 // aliasedFields returns the fields of a claim with the aliases settle_a, settle_b and so on.
-func aliasedFields(l *engine.Layout) []string {
+func aliasedFields(l *schema.Layout) []string {
 	fields := l.FieldList("t")
 	for i := range fields {
 		fields[i] += " AS settle_" + string(rune('a'+i))
@@ -484,12 +484,12 @@ func aliasedFields(l *engine.Layout) []string {
 	return fields
 }
 
-// TryLocks implements engine.Server. It tries the first row of each lock name in claim order, and
+// TryLocks implements schema.Server. It tries the first row of each lock name in claim order, and
 // stops when it has enough locks.
-func (dialect) TryLocks(l *engine.Layout, name string) string {
+func (dialect) TryLocks(l *schema.Layout, name string) string {
 	lockOf := "hashtextextended(" + name + ` COLLATE "C", 0)` // columns may have different collations
 	candidates := pick(l, ":scan", lockOf+" <> ALL("+cast(":held", "bigint[]")+")", "",
-		l.Out(engine.RoleID, "t")+" AS settle_a", lockOf+" AS settle_b")
+		l.Out(schema.RoleID, "t")+" AS settle_a", lockOf+" AS settle_b")
 	return fmt.Sprintf("SELECT r.settle_a, r.settle_b FROM ("+
 		"SELECT q.settle_a, q.settle_b, q.settle_n FROM ("+
 		"SELECT p.*, row_number() OVER (PARTITION BY p.settle_b ORDER BY p.settle_n) AS settle_first FROM ("+
@@ -498,28 +498,28 @@ func (dialect) TryLocks(l *engine.Layout, name string) string {
 		candidates, cast(":limit", "bigint"))
 }
 
-// HeldLocks implements engine.Server. pg_locks splits a 64-bit key into classid and objid.
+// HeldLocks implements schema.Server. pg_locks splits a 64-bit key into classid and objid.
 func (dialect) HeldLocks() string {
 	return "SELECT (CAST(classid AS bigint) << 32) | CAST(objid AS bigint) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND granted " +
 		"AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"
 }
 
-// Candidates implements engine.Dialect. It is unused, because the server holds the locks.
-func (dialect) Candidates(*engine.Layout, string) string { return "" }
+// Candidates implements schema.Dialect. It is unused, because the server holds the locks.
+func (dialect) Candidates(*schema.Layout, string) string { return "" }
 
-// ClaimOne implements engine.Dialect. It is unused; see ClaimMany.
-func (dialect) ClaimOne(*engine.Layout) string { return "" }
+// ClaimOne implements schema.Dialect. It is unused; see ClaimMany.
+func (dialect) ClaimOne(*schema.Layout) string { return "" }
 
-// ClaimMany implements engine.Server.
-func (dialect) ClaimMany(l *engine.Layout) string {
-	id := "t." + l.Q(engine.RoleID)
+// ClaimMany implements schema.Server.
+func (dialect) ClaimMany(l *schema.Layout) string {
+	id := "t." + l.Q(schema.RoleID)
 	mine := where(id+" = ANY("+idArray(l, ":ids")+")", unindexed(l.Mine("t"), due(l, "t")))
-	if !l.Has(engine.RoleAttempt) {
+	if !l.Has(schema.RoleAttempt) {
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Fields("t"), l.Ref(), mine)
 	}
-	attempt := l.Q(engine.RoleAttempt)
+	attempt := l.Q(schema.RoleAttempt)
 	return fmt.Sprintf("UPDATE %s AS t SET %s = %s WHERE %s = ANY(ARRAY(SELECT %s FROM %s AS t WHERE %s%s)) RETURNING %s",
-		l.Ref(), attempt, dialect{}.NextAttempt(l.Column(engine.RoleAttempt), "t."+attempt), id, id, l.Ref(), mine, claimLock, l.Fields("t"))
+		l.Ref(), attempt, dialect{}.NextAttempt(l.Column(schema.RoleAttempt), "t."+attempt), id, id, l.Ref(), mine, claimLock, l.Fields("t"))
 }
 
 // Columns returns the column names, as (*sql.Rows).Columns does. The engine uses it to check

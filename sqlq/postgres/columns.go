@@ -3,7 +3,8 @@ package postgres
 import (
 	"context"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file reads the indexes, constraints, triggers and privileges that involve a column.
@@ -15,8 +16,8 @@ const indexesOnSQL = `
 		WHERE d.classid = 'pg_class'::regclass AND d.objid = i.indexrelid)`
 
 // HasIndexOn reports whether one index involves all the columns.
-func (dialect) HasIndexOn(ctx context.Context, ex engine.Execer, l *engine.Layout, columns ...string) (bool, error) {
-	names := array{rows: &engine.SetRows{Len: len(columns), Value: func(i, _ int) any { return columns[i] }}}
+func (dialect) HasIndexOn(ctx context.Context, ex driver.Execer, l *schema.Layout, columns ...string) (bool, error) {
+	names := array{rows: &schema.SetRows{Len: len(columns), Value: func(i, _ int) any { return columns[i] }}}
 	n, err := queryCount(ctx, ex, indexesOnSQL, l.Ref(), names)
 	return n > 0, err
 }
@@ -28,7 +29,7 @@ const purgeIndexSQL = `
 		AND pg_get_expr(i.indpred, i.indrelid) = format('(%I IS NOT NULL)', $3::text)`
 
 // HasPurgeIndex reports whether the table has the index that CreateTable adds for the column.
-func (dialect) HasPurgeIndex(ctx context.Context, ex engine.Execer, l *engine.Layout, column string) (bool, error) {
+func (dialect) HasPurgeIndex(ctx context.Context, ex driver.Execer, l *schema.Layout, column string) (bool, error) {
 	n, err := queryCount(ctx, ex, purgeIndexSQL, l.Ref(), indexName(l.Name, "processed"), column)
 	return n > 0, err
 }
@@ -44,7 +45,7 @@ const restrictedSQL = `
 				AND strpos(pg_get_triggerdef(t.oid) || lower(p.prosrc), $2::text) > 0))`
 
 // RestrictsUpdate reports whether the server may reject an update of the column.
-func (dialect) RestrictsUpdate(ctx context.Context, ex engine.Execer, l *engine.Layout, column string) (bool, error) {
+func (dialect) RestrictsUpdate(ctx context.Context, ex driver.Execer, l *schema.Layout, column string) (bool, error) {
 	n, err := queryCount(ctx, ex, restrictedSQL, l.Ref(), column)
 	return n > 0, err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file has the *sql.Tx counterparts of the pgx.Tx API, for database/sql and ORMs.
@@ -42,7 +43,7 @@ func (d *DB) lendingPool(p pool) *lendingPool {
 func (d *DB) SQL() *sql.DB { return d.sqlPools().app }
 
 // SQLTx is [Tx] for a database/sql transaction.
-func SQLTx(tx *sql.Tx) engine.Execer { return engine.SQLTx(tx) }
+func SQLTx(tx *sql.Tx) engine.Execer { return driver.SQLTx(tx) }
 
 // HandleSQLTx is [HandleTx] for a handler that uses database/sql or an ORM. The outcome ends the
 // transaction: its Commit and Rollback methods return an error and send nothing to the server.

@@ -3,14 +3,14 @@ package postgres
 import (
 	"context"
 	"database/sql"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/stdlib"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lends a transaction to a handler as a *sql.Tx. The engine begins and ends the
@@ -18,13 +18,13 @@ import (
 // through pgx's stdlib driver. Once the transaction is reclaimed, database/sql blocks any further
 // use by open rows or by a handler that is still running.
 
-// lendingPool is an engine.DB whose transactions reach handlers as *sql.Tx.
+// lendingPool is an driver.DB whose transactions reach handlers as *sql.Tx.
 type lendingPool struct {
 	pool
 	lender func() *sql.DB
 }
 
-func (l *lendingPool) Conn(ctx context.Context) (engine.Conn, error) {
+func (l *lendingPool) Conn(ctx context.Context) (driver.Conn, error) {
 	use, err := l.line.Begin(ctx)
 	if err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func (l *lendingPool) Conn(ctx context.Context) (engine.Conn, error) {
 	return &conn{use: use, native: std.Conn(), lent: &lentConn{Conn: std, lender: l.lender}}, nil
 }
 
-// lentConn is the driver.Conn that database/sql gets. Its transaction is already open, and only the
+// lentConn is the sqldriver.Conn that database/sql gets. Its transaction is already open, and only the
 // engine ends it. It belongs to one conn and lives as long as that.
 type lentConn struct {
 	*stdlib.Conn
@@ -55,14 +55,14 @@ type lentConn struct {
 // lentKey is the context key that passes a *lentConn to lentConnector.
 type lentKey struct{}
 
-// lentConnector is a driver.Connector that returns the connection in the context.
+// lentConnector is a sqldriver.Connector that returns the connection in the context.
 type lentConnector struct{}
 
-func (lentConnector) Connect(ctx context.Context) (driver.Conn, error) {
+func (lentConnector) Connect(ctx context.Context) (sqldriver.Conn, error) {
 	return ctx.Value(lentKey{}).(*lentConn), nil
 }
 
-func (lentConnector) Driver() driver.Driver { return stdlib.GetDefaultDriver() }
+func (lentConnector) Driver() sqldriver.Driver { return stdlib.GetDefaultDriver() }
 
 // newLender returns the *sql.DB that wraps lent connections. It keeps no idle connections, so that
 // each transaction uses the connection in its own context.
@@ -72,21 +72,21 @@ func newLender() *sql.DB {
 	return db
 }
 
-// BeginTx implements driver.ConnBeginTx.
-func (l *lentConn) BeginTx(context.Context, driver.TxOptions) (driver.Tx, error) {
+// BeginTx implements sqldriver.ConnBeginTx.
+func (l *lentConn) BeginTx(context.Context, sqldriver.TxOptions) (sqldriver.Tx, error) {
 	return lentTx{l}, nil
 }
 
-// Close implements driver.Conn. It does nothing, because the engine owns the connection.
+// Close implements sqldriver.Conn. It does nothing, because the engine owns the connection.
 func (*lentConn) Close() error { return nil }
 
-// lentTx is the driver.Tx of a lentConn. It records a rollback, and sends nothing to the server.
+// lentTx is the sqldriver.Tx of a lentConn. It records a rollback, and sends nothing to the server.
 type lentTx struct{ l *lentConn }
 
-// Commit implements driver.Tx.
+// Commit implements sqldriver.Tx.
 func (lentTx) Commit() error { return errHandlerEndsTx }
 
-// Rollback implements driver.Tx.
+// Rollback implements sqldriver.Tx.
 func (t lentTx) Rollback() error {
 	if !t.l.reclaiming.Load() {
 		t.l.rolledBack.Store(true)
@@ -151,6 +151,6 @@ func (l *lentConn) release(killed bool) {
 }
 
 var (
-	_ engine.DB          = (*lendingPool)(nil)
-	_ driver.ConnBeginTx = (*lentConn)(nil)
+	_ driver.DB             = (*lendingPool)(nil)
+	_ sqldriver.ConnBeginTx = (*lentConn)(nil)
 )

@@ -4,22 +4,23 @@ import (
 	"context"
 	"errors"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file handles deferred constraints and triggers, which the server checks at commit.
 
-// Immediate implements engine.Server.
+// Immediate implements schema.Server.
 func (dialect) Immediate() string { return "SET CONSTRAINTS ALL IMMEDIATE" }
 
-// Defers implements engine.Server.
-func (dialect) Defers(ctx context.Context, db engine.Execer) (bool, error) {
+// Defers implements schema.Server.
+func (dialect) Defers(ctx context.Context, db driver.Execer) (bool, error) {
 	n, err := queryCount(ctx, db, "SELECT count(*) FROM (SELECT 1 FROM pg_constraint WHERE condeferrable LIMIT 1) AS c")
 	return n > 0, err
 }
 
-// OfTable implements engine.Dialect.
-func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, err error) (bool, error) {
+// OfTable implements schema.Dialect.
+func (dialect) OfTable(ctx context.Context, db driver.Execer, l *schema.Layout, err error) (bool, error) {
 	e := serverError(err)
 	if e == nil {
 		return false, nil
@@ -32,7 +33,7 @@ func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, 
 }
 
 // queryCount runs a query that returns one integer.
-func queryCount(ctx context.Context, db engine.Execer, query string, args ...any) (n int, err error) {
+func queryCount(ctx context.Context, db driver.Execer, query string, args ...any) (n int, err error) {
 	rows, err := db.Query(ctx, query, args...)
 	if err != nil {
 		return 0, err
@@ -43,7 +44,7 @@ func queryCount(ctx context.Context, db engine.Execer, query string, args ...any
 	return n, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// Spoiled implements engine.Tx.
+// Spoiled implements driver.Tx.
 func (t *tx) Spoiled() bool {
 	t.c.reclaim()
 	return t.c.native.PgConn().TxStatus() == 'E' || t.c.lent != nil && t.c.lent.rolledBack.Load()

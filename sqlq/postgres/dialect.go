@@ -8,14 +8,15 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// dialect implements engine.Server for PostgreSQL. It has no state. Every parameter is cast where
+// dialect implements schema.Server for PostgreSQL. It has no state. Every parameter is cast where
 // it is used, so that its type depends neither on the server's inference nor on the driver.
-type dialect struct{ engine.Plain }
+type dialect struct{ schema.Plain }
 
-var _ engine.Server = dialect{}
+var _ schema.Server = dialect{}
 
 func (dialect) Name() string { return "postgres" }
 
@@ -41,7 +42,7 @@ func (dialect) Placeholder(n int) string { return "$" + strconv.Itoa(n) }
 const now = "statement_timestamp()"
 
 // hasTimeZone reports whether a time column has a time zone. A column without one holds UTC.
-func hasTimeZone(c engine.Column) bool { return c.Type != timestamp }
+func hasTimeZone(c schema.Column) bool { return c.Type != timestamp }
 
 // Type names, as format_type spells them.
 const (
@@ -49,22 +50,22 @@ const (
 	timestamptz = "timestamp with time zone"
 )
 
-func (dialect) Now(c engine.Column) string { return nowIn(c) }
+func (dialect) Now(c schema.Column) string { return nowIn(c) }
 
-func nowIn(c engine.Column) string {
+func nowIn(c schema.Column) string {
 	if hasTimeZone(c) {
 		return now
 	}
 	return "(" + now + " AT TIME ZONE 'UTC')"
 }
 
-// Later implements engine.Dialect. The server rounds to nearest, so half a unit is added.
-func (dialect) Later(c engine.Column, micros string) string {
+// Later implements schema.Dialect. The server rounds to nearest, so half a unit is added.
+func (dialect) Later(c schema.Column, micros string) string {
 	return nowIn(c) + " + (" + cast(micros, "bigint") + " + " + strconv.FormatInt(precisionMicros(c)/2, 10) + ") * interval '1 microsecond'"
 }
 
 // Epoch returns the start of 1970 in the type of a time column.
-func (dialect) Epoch(c engine.Column) string { return cast("'epoch'", c.Type) }
+func (dialect) Epoch(c schema.Column) string { return cast("'epoch'", c.Type) }
 
 // AddHours adds hours to a time.
 func (dialect) AddHours(time string, hours int) string {
@@ -72,7 +73,7 @@ func (dialect) AddHours(time string, hours int) string {
 }
 
 // precisionMicros returns the precision of a time column in microseconds.
-func precisionMicros(c engine.Column) int64 {
+func precisionMicros(c schema.Column) int64 {
 	g := int64(1)
 	for d := c.Digits; d < 6; d++ {
 		g *= 10
@@ -83,43 +84,43 @@ func precisionMicros(c engine.Column) int64 {
 func cast(expr, to string) string { return "CAST(" + expr + " AS " + to + ")" }
 
 // kindOf classifies a column by its type.
-func kindOf(c engine.Column) engine.Kind {
+func kindOf(c schema.Column) schema.Kind {
 	switch c.Type {
 	case "bigint", "integer", "smallint":
-		return engine.KindInteger
+		return schema.KindInteger
 	case "text", "character varying":
-		return engine.KindText
+		return schema.KindText
 	case "bytea":
-		return engine.KindBytes
+		return schema.KindBytes
 	case "json", "jsonb":
-		return engine.KindJSON
+		return schema.KindJSON
 	case timestamp, timestamptz:
-		return engine.KindTime
+		return schema.KindTime
 	case "uuid":
-		return engine.KindUUID
+		return schema.KindUUID
 	}
-	return engine.KindOther
+	return schema.KindOther
 }
 
-// Out implements engine.Dialect.
-func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
+// Out implements schema.Dialect.
+func (dialect) Out(r schema.Role, c schema.Column, ref string) string {
 	switch r {
-	case engine.RoleAttempt:
-		return cast(clampAttempt(ref, engine.MaxAttempt), "bigint")
-	case engine.RoleRetryAfter, engine.RoleCreatedAt, engine.RoleExpiresAt:
+	case schema.RoleAttempt:
+		return cast(clampAttempt(ref, schema.MaxAttempt), "bigint")
+	case schema.RoleRetryAfter, schema.RoleCreatedAt, schema.RoleExpiresAt:
 		return epochMicros(ref)
-	case engine.RoleLockedUntil:
+	case schema.RoleLockedUntil:
 		return ref
-	case engine.RolePayload:
-		if c.Kind == engine.KindBytes {
+	case schema.RolePayload:
+		if c.Kind == schema.KindBytes {
 			return ref
 		}
 		// If the column is altered to bytea under a running consumer, a cast to text would yield
 		// hexadecimal.
 		text := cast(ref, "text")
 		return fmt.Sprintf("CASE WHEN pg_typeof(%s) = CAST('bytea' AS regtype) THEN convert_from(%s, 'UTF8') ELSE %s END", ref, cast(text, "bytea"), text)
-	case engine.RoleID, engine.RolePriority, engine.RoleSnoozes:
-		if c.Kind == engine.KindInteger {
+	case schema.RoleID, schema.RolePriority, schema.RoleSnoozes:
+		if c.Kind == schema.KindInteger {
 			return cast(ref, "bigint")
 		}
 	}
@@ -132,21 +133,21 @@ func epochMicros(ref string) string {
 	return fmt.Sprintf("CASE WHEN isfinite(%s) THEN CAST(extract(epoch FROM %s) * 1000000 AS bigint) WHEN %s = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END", ref, ref, ref)
 }
 
-// In implements engine.Dialect.
-func (dialect) In(r engine.Role, c engine.Column, param string) string {
+// In implements schema.Dialect.
+func (dialect) In(r schema.Role, c schema.Column, param string) string {
 	switch c.Kind {
-	case engine.KindInteger:
+	case schema.KindInteger:
 		// Values for the other roles are passed as text.
-		if r == engine.RoleID || r == engine.RoleAttempt || r == engine.RolePriority {
+		if r == schema.RoleID || r == schema.RoleAttempt || r == schema.RolePriority {
 			return cast(param, "bigint")
 		}
-	case engine.KindText:
+	case schema.KindText:
 		return cast(param, "text")
-	case engine.KindBytes:
-		if r == engine.RolePayload {
+	case schema.KindBytes:
+		if r == schema.RolePayload {
 			return cast(param, "bytea")
 		}
-	case engine.KindTime:
+	case schema.KindTime:
 		return cast(param, c.Type)
 	}
 	return cast(cast(param, "text"), c.Type)
@@ -157,8 +158,8 @@ func clampAttempt(ref string, most int) string {
 	return fmt.Sprintf("least(greatest(coalesce(%s, 1), 1), %d)", ref, most)
 }
 
-func (dialect) NextAttempt(c engine.Column, ref string) string {
-	most := engine.MaxAttempt
+func (dialect) NextAttempt(c schema.Column, ref string) string {
+	most := schema.MaxAttempt
 	if c.Type == "smallint" {
 		most = 1<<15 - 1
 	}
@@ -167,9 +168,9 @@ func (dialect) NextAttempt(c engine.Column, ref string) string {
 
 func (dialect) Join(parts []string) string { return "concat(" + strings.Join(parts, ", ") + ")" }
 
-// Advance implements engine.Dialect. Rounding up makes the stored token equal to the one that later
+// Advance implements schema.Dialect. Rounding up makes the stored token equal to the one that later
 // statements compare with, and never shortens a lease.
-func (dialect) Advance(c engine.Column, token any, by time.Duration) any {
+func (dialect) Advance(c schema.Column, token any, by time.Duration) any {
 	at, ok := token.(time.Time)
 	if !ok {
 		return token
@@ -178,9 +179,9 @@ func (dialect) Advance(c engine.Column, token any, by time.Duration) any {
 	return at.Add(by + unit - 1).Truncate(unit)
 }
 
-// Body implements engine.Dialect.
-func (dialect) Body(c engine.Column, body []byte) any {
-	if c.Kind != engine.KindBytes {
+// Body implements schema.Dialect.
+func (dialect) Body(c schema.Column, body []byte) any {
+	if c.Kind != schema.KindBytes {
 		return string(body)
 	}
 	if body == nil {
@@ -189,38 +190,38 @@ func (dialect) Body(c engine.Column, body []byte) any {
 	return body
 }
 
-func (dialect) TakesID(c engine.Column) bool { return c.Kind == engine.KindText }
+func (dialect) TakesID(c schema.Column) bool { return c.Kind == schema.KindText }
 
-// Unusable implements engine.Dialect.
-func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
+// Unusable implements schema.Dialect.
+func (dialect) Unusable(r schema.Role, c schema.Column) (reason, fix string) {
 	has := fmt.Sprintf("has type %s", c.Type)
 	k := c.Kind
 	switch r {
-	case engine.RoleAttempt, engine.RolePriority, engine.RoleSnoozes:
-		if k != engine.KindInteger {
+	case schema.RoleAttempt, schema.RolePriority, schema.RoleSnoozes:
+		if k != schema.KindInteger {
 			return has + ", but must be an integer", "use smallint, integer or bigint"
 		}
-	case engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleCreatedAt, engine.RoleExpiresAt:
-		if k != engine.KindTime {
+	case schema.RoleRetryAfter, schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleCreatedAt, schema.RoleExpiresAt:
+		if k != schema.KindTime {
 			return has + ", but must be a timestamp", "use timestamptz, or timestamp"
 		}
-	case engine.RolePayload:
-		if k != engine.KindBytes && k != engine.KindText && k != engine.KindJSON {
+	case schema.RolePayload:
+		if k != schema.KindBytes && k != schema.KindText && k != schema.KindJSON {
 			return has + ", which cannot store a payload", "use bytea, text, json or jsonb"
 		}
-	case engine.RoleHeaders:
-		if k != engine.KindText && k != engine.KindJSON {
+	case schema.RoleHeaders:
+		if k != schema.KindText && k != schema.KindJSON {
 			return has + ", but must store a JSON object", "use jsonb, json or text"
 		}
-	case engine.RoleCause:
-		if k != engine.KindText {
+	case schema.RoleCause:
+		if k != schema.KindText {
 			return has + ", but must store text", "use text"
 		}
-	case engine.RoleID:
+	case schema.RoleID:
 		if strings.HasSuffix(c.Type, "[]") {
 			return has + ", but must not be an array", "use bigint, uuid or text"
 		}
-		if k == engine.KindJSON || k == engine.KindTime || c.Type == "real" || c.Type == "double precision" {
+		if k == schema.KindJSON || k == schema.KindTime || c.Type == "real" || c.Type == "double precision" {
 			return has + ", which cannot identify rows exactly", "use bigint, uuid or text"
 		}
 	}
@@ -232,7 +233,7 @@ func (dialect) Refuses(sqlq.Form) (reason, fix string) { return "", "" }
 // IndexesOmitID reports that equal index entries are in storage order, not in the order of their ids.
 func (dialect) IndexesOmitID() bool { return true }
 
-// List implements engine.Dialect.
+// List implements schema.Dialect.
 func (dialect) List(values []any) any {
 	var first any
 	for _, v := range values {
@@ -264,8 +265,8 @@ func list[T any](values []any) []T {
 	return all
 }
 
-// Prepare implements engine.Dialect. The server parses the statement and infers its parameter types.
-func (dialect) Prepare(ctx context.Context, db engine.Execer, sql string, _ []any) error {
+// Prepare implements schema.Dialect. The server parses the statement and infers its parameter types.
+func (dialect) Prepare(ctx context.Context, db driver.Execer, sql string, _ []any) error {
 	p, ok := db.(*pool)
 	if !ok {
 		return nil
@@ -279,7 +280,7 @@ func (dialect) Prepare(ctx context.Context, db engine.Execer, sql string, _ []an
 	return err
 }
 
-// Argument implements engine.Dialect. It converts values to text, which pgx accepts for a parameter
+// Argument implements schema.Dialect. It converts values to text, which pgx accepts for a parameter
 // of any type. pgx sends a number or a bool only to a parameter of that type, and would send a time
 // to a text parameter in Go's default format.
 func (dialect) Argument(v any) any {

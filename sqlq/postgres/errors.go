@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file classifies the server's errors by SQLSTATE. See
@@ -100,7 +100,7 @@ func hasCode(err error, code string) bool {
 // isReadOnly reports whether err comes from a read-only server or session, as after a failover.
 func isReadOnly(err error) bool { return hasCode(err, codeReadOnly) }
 
-// Again implements engine.Dialect. A deadlock (40P01) occurs when two transactions insert the same
+// Again implements schema.Dialect. A deadlock (40P01) occurs when two transactions insert the same
 // unique keys in different orders.
 func (dialect) Again(err error) bool {
 	e := serverError(err)
@@ -119,47 +119,47 @@ func createdConcurrently(e *pgconn.PgError) bool {
 	return false
 }
 
-// Answer implements engine.Dialect.
-func (dialect) Answer(err error) (engine.Answer, string) {
+// Answer implements schema.Dialect.
+func (dialect) Answer(err error) (schema.Answer, string) {
 	e := serverError(err)
 	if e == nil {
-		return engine.Away, ""
+		return schema.Away, ""
 	}
 	reason := fmt.Sprintf("SQLSTATE %s", e.Code)
 	if isFatal(e) {
 		a, _ := classifyCode(e.Code)
 		switch {
 		case e.Code == codeWrongState:
-			a = engine.SetUp
-		case a == engine.Refused: // poolers use nonstandard codes
-			a = engine.Away
+			a = schema.SetUp
+		case a == schema.Refused: // poolers use nonstandard codes
+			a = schema.Away
 		}
 		return a, ""
 	}
 	in, raised := failedFunction(e)
 	switch {
 	case strings.Contains(e.Message, deadLetterSuppressed):
-		return engine.Refused, deadLetterSuppressed
+		return schema.Refused, deadLetterSuppressed
 	case strings.Contains(e.Message, insertSuppressed):
-		return engine.Refused, insertSuppressed
+		return schema.Refused, insertSuppressed
 	case e.ConstraintName != "":
 		reason = fmt.Sprintf("constraint %q (%s)", e.ConstraintName, reason)
 	case e.ColumnName != "":
 		reason = fmt.Sprintf("column %q (%s)", e.ColumnName, reason)
 	case raised:
-		return engine.Refused, fmt.Sprintf("function %s (%s)", in, reason) // regardless of the code
+		return schema.Refused, fmt.Sprintf("function %s (%s)", in, reason) // regardless of the code
 	case in != "":
 		reason = fmt.Sprintf("function %s (%s)", in, reason)
 	}
 	switch { // these messages contain no row data
 	case e.Routine == "ExecWithCheckOptions":
-		return engine.Refused, fmt.Sprintf("row level security (%s, %s)", e.Message, reason)
+		return schema.Refused, fmt.Sprintf("row level security (%s, %s)", e.Message, reason)
 	case e.Code == codeNoPrivilege:
 		reason = fmt.Sprintf("a missing privilege (%s, %s)", e.Message, reason)
 	}
 	a, named := classifyCode(e.Code)
 	if e.Code == codeUnsupported && e.Routine != "RevalidateCachedQuery" {
-		a = engine.SetUp // the table is of an unsupported kind, or has a rule
+		a = schema.SetUp // the table is of an unsupported kind, or has a rule
 	}
 	if !named {
 		reason = ""
@@ -167,7 +167,7 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 	return a, reason
 }
 
-// AboutRow implements [engine.RowErrors].
+// AboutRow implements [schema.RowErrors].
 func (dialect) AboutRow(err error) bool {
 	e := serverError(err)
 	if e == nil || hasCode(err, codeSequenceLimit) {
@@ -179,7 +179,7 @@ func (dialect) AboutRow(err error) bool {
 	}
 	if _, raised := failedFunction(e); raised { // a trigger may ask for a retry by its choice of code
 		a, _ := classifyCode(e.Code)
-		return a != engine.Away
+		return a != schema.Away
 	}
 	return e.Routine == "ExecWithCheckOptions" // row-level security
 }
@@ -207,23 +207,23 @@ const (
 )
 
 // classifyCode classifies an error by its SQLSTATE alone, and reports whether a row can cause it.
-func classifyCode(code string) (a engine.Answer, ofRow bool) {
+func classifyCode(code string) (a schema.Answer, ofRow bool) {
 	switch code {
 	case codeUnsupported, "55006", "55P03", codeReadOnly, "25P02", "25P03", "25P04", codeNotPrepared:
 		// codeNotPrepared, and usually codeUnsupported, mean an outdated plan that a retry replaces.
-		return engine.Away, true
+		return schema.Away, true
 	case codeNoPrivilege, "42P01", "42703", "42883", "42704", "42P02", "42601":
-		return engine.SetUp, true
+		return schema.SetUp, true
 	case codeTooManyConns, codeAlreadyPrepared:
-		return engine.SetUp, false
+		return schema.SetUp, false
 	}
 	switch (code + "  ")[:2] {
 	case "08", "57": // a connection failure, or a server that is starting or stopping
-		return engine.Away, false
+		return schema.Away, false
 	case "40", "53", "58", "72", "F0", "XX":
-		return engine.Away, true
+		return schema.Away, true
 	case "28", "3D", "3F":
-		return engine.SetUp, true
+		return schema.SetUp, true
 	}
-	return engine.Refused, true
+	return schema.Refused, true
 }

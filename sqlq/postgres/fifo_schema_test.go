@@ -9,6 +9,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 func TestFIFOClaims_ExcludeEachOtherWithAndWithoutSchema(t *testing.T) {
@@ -22,7 +23,7 @@ func TestFIFOClaims_ExcludeEachOtherWithAndWithoutSchema(t *testing.T) {
 	defer conn.Close()
 	l, err := db.Database().Layout(t.Context(), conn, table, "")
 	require.NoError(t, err)
-	lock, args, err := engine.Bind(dialect{}, fifoGuard(l), engine.Args{"group": "main"})
+	lock, args, err := schema.Bind(dialect{}, fifoGuard(l), schema.Args{"group": "main"})
 	require.NoError(t, err)
 	tx, err := conn.Begin(t.Context(), engine.Step{SQL: lock, Args: args})
 	require.NoError(t, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // leasedFor returns the standard table with a lease of the given length.
@@ -201,7 +202,7 @@ func (s *lateCommitDB) Batch(ctx context.Context, steps []engine.Step) error {
 	}
 	s.commits <- func() error { return errors.Join(tx.Commit(context.Background(), nil, nil), conn.Close()) }
 	<-ctx.Done()
-	return engine.Unsure(ctx.Err())
+	return driver.Unsure(ctx.Err())
 }
 
 // claimWithLateCommit claims three rows under leases, in a lateCommitDB.

@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file supports handlers that switch roles in their transaction, for example to a tenant's.
@@ -36,9 +38,9 @@ func (dialect) SwitchRole() string {
 }
 
 // beginHandlerTx begins a durable transaction for a job's step or an inbox's handler.
-func beginHandlerTx[T any](ctx context.Context, on engine.DB, first []engine.Step) (engine.HandlerTx[T], error) {
-	save := []engine.Step{{SQL: "SELECT " + saveRole}}
-	begun, err := engine.Lend[T](ctx, on, isTxEnded, slices.Concat(durable, first, save)...)
+func beginHandlerTx[T any](ctx context.Context, on driver.DB, first []driver.Step) (engine.HandlerTx[T], error) {
+	save := []driver.Step{{SQL: "SELECT " + saveRole}}
+	begun, err := consume.Lend[T](ctx, on, isTxEnded, slices.Concat(durable, first, save)...)
 	if err == nil {
 		begun.Exec.(*tx).commitsAsHandler = true
 	}
@@ -46,7 +48,7 @@ func beginHandlerTx[T any](ctx context.Context, on engine.DB, first []engine.Ste
 }
 
 // scanHandlerRole reads the result of restoreRole.
-func (t *tx) scanHandlerRole(found engine.Rows) error {
+func (t *tx) scanHandlerRole(found driver.Rows) error {
 	if !found.Next() {
 		return nil
 	}
@@ -55,11 +57,11 @@ func (t *tx) scanHandlerRole(found engine.Rows) error {
 
 // resumeHandlerRole returns the steps that switch to the handler's role again for the commit. Before
 // PostgreSQL 18, deferred triggers run as the role that commits.
-func (t *tx) resumeHandlerRole() []engine.Step {
+func (t *tx) resumeHandlerRole() []driver.Step {
 	if t.handlerRole == "" {
 		return nil
 	}
-	return []engine.Step{{SQL: "SELECT set_config('role', $1, true)", Args: []any{t.handlerRole}}}
+	return []driver.Step{{SQL: "SELECT set_config('role', $1, true)", Args: []any{t.handlerRole}}}
 }
 
 // withOwnRole calls do to send the first statement after a handler, preceded by the steps in head,
@@ -68,13 +70,13 @@ func (t *tx) resumeHandlerRole() []engine.Step {
 // The server checks access to a schema when it prepares a statement, and pgx prepares all new
 // statements of a batch before it runs any. For a new statement, the role is therefore restored in
 // a separate round trip.
-func (t *tx) withOwnRole(ctx context.Context, first string, do func(head []engine.Step) error) error {
+func (t *tx) withOwnRole(ctx context.Context, first string, do func(head []driver.Step) error) error {
 	handled := t.afterHandler
 	t.afterHandler = false
 	if !handled || strings.HasPrefix(first, "ROLLBACK") { // a rollback also restores the role
 		return do(nil)
 	}
-	head := []engine.Step{{SQL: restoreRole}}
+	head := []driver.Step{{SQL: restoreRole}}
 	if t.commitsAsHandler {
 		head[0].Rows = t.scanHandlerRole
 	}
@@ -104,7 +106,7 @@ type batchRows struct {
 func (b batchRows) Close() error { return errors.Join(b.rows.Close(), b.sent.Close()) }
 
 // queryAfter sends the steps in head and then a query, in one round trip.
-func queryAfter(ctx context.Context, c *pgx.Conn, head []engine.Step, sql string, args []any) (engine.Rows, error) {
+func queryAfter(ctx context.Context, c *pgx.Conn, head []driver.Step, sql string, args []any) (driver.Rows, error) {
 	var b pgx.Batch
 	queueSteps(&b, head)
 	b.Queue(sql, args...)

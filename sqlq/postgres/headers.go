@@ -4,14 +4,14 @@ import (
 	"fmt"
 	"regexp"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file changes one header in SQL. Types other than jsonb are edited as text, because a cast to jsonb
 // fails for some of their values. The header is then the last member of its object.
 
 // WithHeader implements schema.HeaderWriter.
-func (dialect) WithHeader(c engine.Column, ref, name, param string) string {
+func (dialect) WithHeader(c schema.Column, ref, name, param string) string {
 	if c.Type == "jsonb" {
 		header := fmt.Sprintf("jsonb_build_object(%s, %s)", literal(name), cast(param, "text"))
 		return fmt.Sprintf("CASE WHEN coalesce(%s, 'null') IN ('null', '[]') THEN %s WHEN jsonb_typeof(%[1]s) = 'object' THEN %[1]s || %[2]s ELSE %[1]s END", ref, header)
@@ -23,7 +23,7 @@ func (dialect) WithHeader(c engine.Column, ref, name, param string) string {
 }
 
 // WithoutHeader implements schema.HeaderWriter.
-func (dialect) WithoutHeader(c engine.Column, ref, name string) string {
+func (dialect) WithoutHeader(c schema.Column, ref, name string) string {
 	if c.Type == "jsonb" {
 		return fmt.Sprintf("CASE WHEN %s ->> %s IS NULL THEN %[1]s ELSE nullif(%[1]s - %[2]s, '{}') END", ref, literal(name))
 	}

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lets the server end a transaction whose client is lost. A pipeline that includes its commit
@@ -23,21 +23,21 @@ const (
 )
 
 // idleStep returns the step that limits a transaction's idle time, unless a stricter limit applies.
-func idleStep(idle time.Duration) engine.Step {
-	return engine.Step{SQL: lowerIdleTimeout, Args: []any{strconv.FormatInt(idle.Milliseconds(), 10) + "ms"}}
+func idleStep(idle time.Duration) driver.Step {
+	return driver.Step{SQL: lowerIdleTimeout, Args: []any{strconv.FormatInt(idle.Milliseconds(), 10) + "ms"}}
 }
 
 // BeginLimited is like Begin, but the server ends the session if the transaction is idle for too long.
-func (c *conn) BeginLimited(ctx context.Context, idle time.Duration, first ...engine.Step) (engine.Tx, error) {
+func (c *conn) BeginLimited(ctx context.Context, idle time.Duration, first ...driver.Step) (driver.Tx, error) {
 	var own string
 	lower := idleStep(idle)
-	lower.Rows = func(r engine.Rows) error {
+	lower.Rows = func(r driver.Rows) error {
 		if !r.Next() {
 			return nil
 		}
 		return r.Scan(&own, nil)
 	}
-	begun, err := c.Begin(ctx, slices.Concat([]engine.Step{lower}, first)...)
+	begun, err := c.Begin(ctx, slices.Concat([]driver.Step{lower}, first)...)
 	if err != nil || own == "" {
 		return begun, err
 	}
@@ -47,10 +47,10 @@ func (c *conn) BeginLimited(ctx context.Context, idle time.Duration, first ...en
 // limitedTx is a transaction with a lowered idle timeout. The server counts it as idle until a statement has
 // arrived completely, so the session's own timeout applies while a large statement is sent.
 type limitedTx struct {
-	engine.Tx
+	driver.Tx
 	c     *conn
 	own   string      // the session's own timeout
-	limit engine.Step // lowers it again
+	limit driver.Step // lowers it again
 }
 
 // largeUpload is the size from which statements are sent without the limit, at the cost of a round trip.
@@ -59,18 +59,18 @@ const largeUpload = 64 << 10
 
 // liftLimit lifts the limit if the steps are large. It returns the steps that must then precede them in
 // their pipeline. Those take effect only after the upload, because the server starts its timer with a reply.
-func (t *limitedTx) liftLimit(ctx context.Context, steps ...engine.Step) (head []engine.Step, err error) {
+func (t *limitedTx) liftLimit(ctx context.Context, steps ...driver.Step) (head []driver.Step, err error) {
 	if uploadSize(steps) < largeUpload {
 		return nil, nil
 	}
 	if _, err := t.c.Exec(ctx, setIdleTimeout, t.own); err != nil {
 		return nil, fmt.Errorf("lifting the idle limit for a large statement: %w", err)
 	}
-	return []engine.Step{t.limit}, nil
+	return []driver.Step{t.limit}, nil
 }
 
 func (t *limitedTx) Exec(ctx context.Context, sql string, args ...any) (n int64, err error) {
-	step := engine.Step{SQL: sql, Args: args, Touched: func(touched int64) { n = touched }}
+	step := driver.Step{SQL: sql, Args: args, Touched: func(touched int64) { n = touched }}
 	head, err := t.liftLimit(ctx, step)
 	switch {
 	case err != nil:
@@ -78,12 +78,12 @@ func (t *limitedTx) Exec(ctx context.Context, sql string, args ...any) (n int64,
 	case head == nil:
 		return t.Tx.Exec(ctx, sql, args...)
 	}
-	err = pipeline(ctx, t.c.native, []engine.Step{step}, head...)
+	err = pipeline(ctx, t.c.native, []driver.Step{step}, head...)
 	return n, err
 }
 
-func (t *limitedTx) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
-	head, err := t.liftLimit(ctx, engine.Step{SQL: sql, Args: args})
+func (t *limitedTx) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
+	head, err := t.liftLimit(ctx, driver.Step{SQL: sql, Args: args})
 	switch {
 	case err != nil:
 		return nil, err
@@ -93,20 +93,20 @@ func (t *limitedTx) Query(ctx context.Context, sql string, args ...any) (engine.
 	return queryAfter(ctx, t.c.native, head, sql, args)
 }
 
-func (t *limitedTx) Batch(ctx context.Context, steps []engine.Step) error {
+func (t *limitedTx) Batch(ctx context.Context, steps []driver.Step) error {
 	head, err := t.liftLimit(ctx, steps...)
 	switch {
 	case err != nil:
-		return &engine.StepError{Err: err}
+		return &driver.StepError{Err: err}
 	case head == nil:
 		return t.Tx.Batch(ctx, steps)
 	}
 	return pipeline(ctx, t.c.native, steps, head...)
 }
 
-func (t *limitedTx) Commit(ctx context.Context, last, after []engine.Step) error {
+func (t *limitedTx) Commit(ctx context.Context, last, after []driver.Step) error {
 	if _, err := t.liftLimit(ctx, last...); err != nil {
-		return errors.Join(&engine.StepError{Err: err}, t.Rollback(ctx))
+		return errors.Join(&driver.StepError{Err: err}, t.Rollback(ctx))
 	}
 	return t.Tx.Commit(ctx, last, after)
 }

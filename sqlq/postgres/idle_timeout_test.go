@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 const showIdleTimeout = "SHOW idle_in_transaction_session_timeout"
@@ -120,7 +121,7 @@ func TestBeginLimited_LiftsTheLimitOnlyDuringALargeUpload(t *testing.T) {
 
 func TestUploadSize_CountsEveryKindOfArgument(t *testing.T) {
 	text := strings.Repeat("x", 1000)
-	rows := &engine.SetRows{Len: 2, Value: func(int, int) any { return text[:500] }}
+	rows := &schema.SetRows{Len: 2, Value: func(int, int) any { return text[:500] }}
 	for _, arg := range []any{
 		text, &text, []byte(text), json.RawMessage(text),
 		[]*string{nil, &text},

@@ -3,11 +3,11 @@ package postgres
 import (
 	"reflect"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // uploadSize estimates how many bytes the steps send.
-func uploadSize(steps []engine.Step) (size int) {
+func uploadSize(steps []driver.Step) (size int) {
 	for i := range steps {
 		size += len(steps[i].SQL)
 		for _, arg := range steps[i].Args {

@@ -2,7 +2,7 @@ package postgres
 
 import (
 	"context"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -12,16 +12,17 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file inserts many rows with one statement, which takes one array per parameter.
 
-var _ engine.SetDialect = dialect{}
+var _ schema.SetDialect = dialect{}
 
-// SetRules implements engine.SetDialect.
-func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
-	rules := engine.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
+// SetRules implements schema.SetDialect.
+func (d dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout) (schema.SetRules, error) {
+	rules := schema.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
 	// A set finds repeated keys by comparing their bytes, so the collation must do the same.
 	rows, err := db.Query(ctx, "SELECT "+rules.Guard+`, NOT EXISTS (SELECT 1 FROM pg_attribute AS a JOIN pg_collation AS c ON c.oid = a.attcollation
 		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic)`, l.Ref(), l.Unique, l.Group)
@@ -35,8 +36,8 @@ func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layou
 	if err := errors.Join(err, rows.Err(), rows.Close()); err != nil {
 		return rules, err
 	}
-	text := func(r engine.Role) bool { return !l.Has(r) || l.Column(r).Kind == engine.KindText }
-	rules.Keys = exact && text(engine.RoleUnique) && text(engine.RoleGroup)
+	text := func(r schema.Role) bool { return !l.Has(r) || l.Column(r).Kind == schema.KindText }
+	rules.Keys = exact && text(schema.RoleUnique) && text(schema.RoleGroup)
 	rules.LockTimeout = d.KeyGuards(l, "").Probe
 	if keeps {
 		rules.Rows = 1000
@@ -49,10 +50,10 @@ func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layou
 
 // keepsRows returns the condition that an INSERT into the table either fails or stores all its
 // rows: the table has no rule, and neither it nor a partition has a BEFORE INSERT row trigger.
-func keepsRows(l *engine.Layout) string {
+func keepsRows(l *schema.Layout) string {
 	table := "to_regclass(" + literal(l.Ref()) + ")"
 	tables := table
-	if l.Column(engine.RoleID).Parted {
+	if l.Column(schema.RoleID).Parted {
 		tables = "ANY (" + family(table) + ")"
 	}
 	return fmt.Sprintf("EXISTS (SELECT 1 FROM pg_class WHERE oid = %s AND relkind IN ('r', 'p') AND NOT relhasrules) "+
@@ -66,12 +67,12 @@ func family(table string) string {
 
 // LaterThanStatement is Later with a clock that is read once per statement. With the simple
 // protocol, all statements of a batch have the same statement_timestamp().
-func (d dialect) LaterThanStatement(c engine.Column, micros string) string {
+func (d dialect) LaterThanStatement(c schema.Column, micros string) string {
 	return strings.Replace(d.Later(c, micros), now, "(SELECT clock_timestamp())", 1)
 }
 
-// CompileSet implements engine.SetDialect.
-func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
+// CompileSet implements schema.SetDialect.
+func (dialect) CompileSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	if form.Keyed {
 		return compileKeyedSet(l, row, form)
 	}
@@ -79,20 +80,20 @@ func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.S
 	text := p.bind(row.Select(""))
 	text += " FROM " + p.rows() + " WHERE " + form.Guard
 	if form.IDs {
-		text += " RETURNING " + l.Out(engine.RoleID, "")
+		text += " RETURNING " + l.Out(schema.RoleID, "")
 	}
-	return &engine.Set{Names: p.names, Steps: func(rows engine.SetRows) []engine.Step {
-		step := engine.Step{SQL: text, Args: p.args(rows)}
+	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []driver.Step {
+		step := driver.Step{SQL: text, Args: p.args(rows)}
 		if !form.IDs {
 			step.Touched = rows.ReportCount
-			return []engine.Step{step}
+			return []driver.Step{step}
 		}
-		step.Rows = func(found engine.Rows) error {
+		step.Rows = func(found driver.Rows) error {
 			ids, err := rows.ScanIDs(found)
 			rows.ReportIDs(ids)
 			return err
 		}
-		return []engine.Step{step}
+		return []driver.Step{step}
 	}}
 }
 
@@ -101,28 +102,28 @@ func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.S
 //   - the position, from 1, of each key that was taken;
 //   - setGuardFailed or setComplete, if that applies;
 //   - 0 for each inserted row, in order, unless the set is complete and no ids are wanted.
-func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
+func compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	var p setParams
 	id := "0"
 	group := "''"
 	complete := "(SELECT count(*) FROM settle_new) = cardinality(array_positions(ids, NULL))"
 	if form.IDs {
-		id = l.Out(engine.RoleID, "")
+		id = l.Out(schema.RoleID, "")
 		complete = "false"
 	}
-	if l.Has(engine.RoleGroup) {
-		group = cast(l.Q(engine.RoleGroup), "text")
+	if l.Has(schema.RoleGroup) {
+		group = cast(l.Q(schema.RoleGroup), "text")
 	}
 	// The key comes first among the parameters, and then the group.
 	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", id, l.Ref(), l.HoldsKey()))
 	keyParams := len(p.names)
 	keys := p.rows()
-	row.Add(l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":unique"))
+	row.Add(l.Q(schema.RoleUnique), l.In(schema.RoleUnique, ":unique"))
 	insert := p.bind(row.Select(""))
 	text := fmt.Sprintf("WITH settle_held AS MATERIALIZED (SELECT %s AS ok, ARRAY(SELECT (%s) FROM %s) AS ids), ", form.Guard, holder, keys) +
 		fmt.Sprintf("settle_new AS (%s FROM %s WHERE (SELECT ok FROM settle_held) AND s.settle_holder IS NULL %s DO NOTHING ",
 			insert, p.rows("unnest((SELECT ids FROM settle_held)) AS settle_holder"), onKey(l)) +
-		fmt.Sprintf("RETURNING %s AS settle_key, %s AS settle_group, %s AS settle_id), ", cast(l.Q(engine.RoleUnique), "text"), group, id) +
+		fmt.Sprintf("RETURNING %s AS settle_key, %s AS settle_group, %s AS settle_id), ", cast(l.Q(schema.RoleUnique), "text"), group, id) +
 		fmt.Sprintf("settle_state AS MATERIALIZED (SELECT CASE WHEN NOT ok THEN %d WHEN %s THEN %d END AS state FROM settle_held) ", setGuardFailed, complete, setComplete) +
 		"SELECT h.n, '', '', h.id FROM settle_held, unnest(ids) WITH ORDINALITY AS h(id, n) WHERE h.id IS NOT NULL " +
 		"UNION ALL SELECT state, '', '', NULL FROM settle_state WHERE state IS NOT NULL " +
@@ -131,11 +132,11 @@ func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form engine.SetFor
 	if form.Pin != "" {
 		pin = fmt.Sprintf("SELECT count(*) FROM %s, LATERAL (%s) AS p", keys, p.bind(form.Pin))
 	}
-	return &engine.Set{Names: p.names, Steps: func(rows engine.SetRows) []engine.Step {
+	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []driver.Step {
 		args := p.args(rows)
-		steps := []engine.Step{{SQL: text, Args: args, Rows: func(found engine.Rows) error { return readKeyedSet(found, rows, keyParams > 1) }}}
+		steps := []driver.Step{{SQL: text, Args: args, Rows: func(found driver.Rows) error { return readKeyedSet(found, rows, keyParams > 1) }}}
 		if pin != "" {
-			steps = append(steps, engine.Step{SQL: pin, Args: args[:keyParams]})
+			steps = append(steps, driver.Step{SQL: pin, Args: args[:keyParams]})
 		}
 		return steps
 	}}
@@ -149,14 +150,14 @@ const (
 
 // readKeyedSet reports the result of each row. A row that the statement does not account for has
 // lost its key to a transaction that committed while the statement ran.
-func readKeyedSet(found engine.Rows, rows engine.SetRows, grouped bool) error {
+func readKeyedSet(found driver.Rows, rows schema.SetRows, grouped bool) error {
 	var (
 		first      int64
 		key, group string
 		id         any
 	)
 	reported := make([]bool, rows.Len)
-	rest := engine.OnceUnseen
+	rest := schema.OnceUnseen
 	next := 0
 	for into := []any{&first, &key, &group, &id}; found.Next(); {
 		if err := found.Scan(into...); err != nil {
@@ -164,9 +165,9 @@ func readKeyedSet(found engine.Rows, rows engine.SetRows, grouped bool) error {
 		}
 		switch first {
 		case setGuardFailed:
-			rest = engine.SetSkipped
+			rest = schema.SetSkipped
 		case setComplete:
-			rest = engine.OnceDone
+			rest = schema.OnceDone
 		case 0:
 			for next < rows.Len && (rows.Value(next, 0) != any(key) || grouped && rows.Value(next, 1) != any(group)) {
 				next++
@@ -175,10 +176,10 @@ func readKeyedSet(found engine.Rows, rows engine.SetRows, grouped bool) error {
 				return errors.New("postgres: the server returned a unique key that was not sent")
 			}
 			reported[next] = true
-			rows.Report(next, engine.OnceDone, id)
+			rows.Report(next, schema.OnceDone, id)
 		default:
 			reported[first-1] = true
-			rows.Report(int(first-1), engine.OnceThere, id)
+			rows.Report(int(first-1), schema.OnceThere, id)
 		}
 	}
 	for i := range rows.Len {
@@ -197,7 +198,7 @@ type setParams struct {
 
 // bind replaces the parameters in text with columns of s.
 func (p *setParams) bind(text string) string {
-	bound, _ := engine.ReplaceParams(text, func(name string) string {
+	bound, _ := schema.ReplaceParams(text, func(name string) string {
 		if !slices.Contains(p.names, name) {
 			element := "text"
 			for _, other := range []string{"bigint", "bytea"} {
@@ -208,7 +209,7 @@ func (p *setParams) bind(text string) string {
 			p.names = append(p.names, name)
 			p.arrays = append(p.arrays, cast("$"+strconv.Itoa(len(p.names)), element+"[]"))
 		}
-		return engine.PerRow(name)
+		return schema.PerRow(name)
 	})
 	return bound
 }
@@ -223,7 +224,7 @@ func (p *setParams) rows(more ...string) string {
 	return "(SELECT " + strings.Join(append(columns, more...), ", ") + ") AS s"
 }
 
-func (p *setParams) args(rows engine.SetRows) []any {
+func (p *setParams) args(rows schema.SetRows) []any {
 	args := make([]any, len(p.names))
 	for i := range args {
 		args[i] = array{&rows, i}
@@ -234,7 +235,7 @@ func (p *setParams) args(rows engine.SetRows) []any {
 // array is one parameter of all rows. pgx encodes it in binary without a copy. It is sent as text
 // by other database/sql drivers, and by pgx in the modes that do not prepare statements.
 type array struct {
-	rows  *engine.SetRows
+	rows  *schema.SetRows
 	param int
 }
 
@@ -249,8 +250,8 @@ func (a array) Index(i int) any { return a.rows.Value(i, a.param) }
 // IndexType implements pgtype.ArrayGetter. Nil makes pgx use the type of each element.
 func (array) IndexType() any { return nil }
 
-// Value implements driver.Valuer.
-func (a array) Value() (driver.Value, error) {
+// Value implements sqldriver.Valuer.
+func (a array) Value() (sqldriver.Value, error) {
 	var out []byte
 	for i := range a.rows.Len {
 		out = append(out, "{,"[min(i, 1)])

@@ -4,7 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // insertRiskSQL reports whether table $1 can reject a row whose values fit their columns. That is
@@ -29,30 +30,30 @@ const insertRiskSQL = `
 				WHERE a.attrelid = c.oid AND a.attnum = ANY (i.indkey) AND y.typcategory NOT IN ('S', 'N', 'D', 'B', 'E') AND y.typname <> 'uuid')))
 	FROM pg_class AS c WHERE c.oid = to_regclass($1::text)`
 
-// Fragility implements engine.Dialect. Any error aborts a PostgreSQL transaction, so the result
+// Fragility implements schema.Dialect. Any error aborts a PostgreSQL transaction, so the result
 // depends only on whether an insert can fail. It runs before the first publish, and therefore also
 // rejects a client encoding that would corrupt messages.
-func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.Fragility, error) {
+func (dialect) Fragility(ctx context.Context, db driver.Execer, l *schema.Layout) (schema.Fragility, error) {
 	if err := checkEncoding(ctx, db); err != nil {
-		return engine.Fragile, err
+		return schema.Fragile, err
 	}
-	names := func(roles ...engine.Role) array { // other drivers cannot send a slice
-		return array{rows: &engine.SetRows{Len: len(roles), Value: func(i, _ int) any { return l.ColumnName(roles[i]) }}}
+	names := func(roles ...schema.Role) array { // other drivers cannot send a slice
+		return array{rows: &schema.SetRows{Len: len(roles), Value: func(i, _ int) any { return l.ColumnName(roles[i]) }}}
 	}
-	filled := names(engine.RoleID, engine.RoleGroup, engine.RoleAttempt, engine.RolePriority, engine.RoleRetryAfter, engine.RolePayload, engine.RoleHeaders, engine.RoleKey, engine.RoleCause)
+	filled := names(schema.RoleID, schema.RoleGroup, schema.RoleAttempt, schema.RolePriority, schema.RoleRetryAfter, schema.RolePayload, schema.RoleHeaders, schema.RoleKey, schema.RoleCause)
 	// A unique index on the id is harmless: an id is new unless the message supplies it.
-	rows, err := db.Query(ctx, insertRiskSQL, l.Ref(), filled, names(engine.RoleID, engine.RoleUnique))
+	rows, err := db.Query(ctx, insertRiskSQL, l.Ref(), filled, names(schema.RoleID, schema.RoleUnique))
 	if err != nil {
-		return engine.Fragile, err
+		return schema.Fragile, err
 	}
 	may := true
 	if rows.Next() {
 		err = rows.Scan(&may)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || may {
-		return engine.Fragile, err
+		return schema.Fragile, err
 	}
-	return engine.Brittle, nil
+	return schema.Brittle, nil
 }
 
 // ackRiskSQL returns 1 if table $1 can reject the UPDATE or DELETE of a row: it has partitions,
@@ -61,13 +62,13 @@ const ackRiskSQL = `
 	SELECT count(*) FROM pg_class AS c WHERE c.oid = to_regclass($1::text) AND (c.relkind <> 'r' OR c.relispartition OR c.relhassubclass OR c.relrowsecurity OR c.relhasrules
 		OR EXISTS (SELECT 1 FROM pg_trigger AS t WHERE t.tgrelid = c.oid AND t.tgtype & (8 | 16) <> 0 AND t.tgenabled <> 'D'))`
 
-// RefusesAcks implements engine.Server.
-func (d dialect) RefusesAcks(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
+// RefusesAcks implements schema.Server.
+func (d dialect) RefusesAcks(ctx context.Context, db driver.Execer, l *schema.Layout) (bool, error) {
 	n, err := queryCount(ctx, db, ackRiskSQL, l.Ref())
-	if err != nil || n > 0 || !l.Has(engine.RoleProcessedAt) {
+	if err != nil || n > 0 || !l.Has(schema.RoleProcessedAt) {
 		return n > 0, err
 	}
 	// An ack that sets ProcessedAt writes a new row version, which is checked like an insert.
 	f, err := d.Fragility(ctx, db, l)
-	return f == engine.Fragile, err
+	return f == schema.Fragile, err
 }

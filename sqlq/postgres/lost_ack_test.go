@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // beforeLostReply is the context key of a function that runs before a batch whose reply is lost.
@@ -28,7 +29,7 @@ func (db replyLosingDB) Batch(ctx context.Context, steps []engine.Step) error {
 	if err := db.DB.Batch(context.WithoutCancel(ctx), steps); err != nil {
 		return err
 	}
-	return engine.Unsure(io.ErrUnexpectedEOF)
+	return driver.Unsure(io.ErrUnexpectedEOF)
 }
 
 func TestAck_LostReplyIsDistinguishedFromCancellation(t *testing.T) {

@@ -9,7 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Migrate creates the tables of the sets, and adds the columns and indexes that existing ones lack:
@@ -28,15 +29,15 @@ func (d *DB) Migrate(ctx context.Context, sets ...sqlq.Migrations) error {
 }
 
 // IndexState reports whether the table has an index of that name, and whether it is valid.
-func (d dialect) IndexState(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (exists, valid bool, err error) {
+func (d dialect) IndexState(ctx context.Context, ex driver.Execer, t *schema.Table, i *schema.Index) (exists, valid bool, err error) {
 	n, err := queryCount(ctx, ex, `SELECT count(*) + count(*) FILTER (WHERE i.indisvalid)
 		FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid WHERE i.indrelid = to_regclass($1::text) AND x.relname = $2::text::name`,
-		engine.QuotedName(d, t.Schema, t.Name), indexName(t.Name, i.Suffix))
+		schema.QuotedName(d, t.Schema, t.Name), indexName(t.Name, i.Suffix))
 	return n > 0, n > 1, err
 }
 
 // IsMarked reports whether a migration has added the column.
-func (dialect) IsMarked(ctx context.Context, ex engine.Execer, t *engine.Table, r engine.Role) (bool, error) {
+func (dialect) IsMarked(ctx context.Context, ex driver.Execer, t *schema.Table, r schema.Role) (bool, error) {
 	n, err := queryCount(ctx, ex, "SELECT count(*) WHERE "+columnExists(t, r, "="))
 	return n > 0, err
 }
@@ -50,8 +51,8 @@ const shortLockTimeout = "SET LOCAL lock_timeout = '500ms'"
 // ExcludeVacuum takes the table lock that autovacuum needs. Autovacuum yields only to a session that
 // has waited for deadlock_timeout, which is longer than shortLockTimeout. This lock can wait that long,
 // because queries and writes do not queue behind it.
-func (d dialect) ExcludeVacuum(ctx context.Context, ex engine.Execer, t *engine.Table) error {
-	table := engine.QuotedName(d, t.Schema, t.Name)
+func (d dialect) ExcludeVacuum(ctx context.Context, ex driver.Execer, t *schema.Table) error {
+	table := schema.QuotedName(d, t.Schema, t.Name)
 	n, err := queryCount(ctx, ex, `SELECT count(set_config('lock_timeout', least(setting::bigint + 2000, 2147483647)::text, true))
 		FROM pg_settings WHERE name = 'deadlock_timeout' AND to_regclass($1::text) IS NOT NULL`, table)
 	if err != nil || n == 0 {
@@ -66,7 +67,7 @@ func (d dialect) ExcludeVacuum(ctx context.Context, ex engine.Execer, t *engine.
 
 // FirstSchema returns the first entry of search_path. It differs from current_schema() if that schema
 // is missing or the user may not use it. That is usual for "$user", so the result is then the latter.
-func (dialect) FirstSchema(ctx context.Context, ex engine.Execer) (schema string, err error) {
+func (dialect) FirstSchema(ctx context.Context, ex driver.Execer) (schema string, err error) {
 	rows, err := ex.Query(ctx, `SELECT coalesce(CASE WHEN entry IN ('$user', 'pg_catalog', 'pg_temp') THEN (
 			SELECT name::text FROM unnest(current_schemas(false)) AS name WHERE name !~ '^pg_' LIMIT 1) END, entry)
 		FROM btrim(split_part(current_setting('search_path'), ',', 1), ' "') AS entry`)
@@ -80,7 +81,7 @@ func (dialect) FirstSchema(ctx context.Context, ex engine.Execer) (schema string
 }
 
 // TryMigration runs work under an advisory lock for the table, unless another session has that lock.
-func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, alone bool, work func(engine.Execer) error) (bool, error) {
+func (dialect) TryMigration(ctx context.Context, db driver.DB, t *schema.Table, alone bool, work func(driver.Execer) error) (bool, error) {
 	p, ok := db.(*pool)
 	if !ok {
 		return false, fmt.Errorf("the pool is not from Open or Wrap: %w", errors.ErrUnsupported)
@@ -109,7 +110,7 @@ func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, 
 
 // besideMigrationTx is for a pooler, which keeps no session. An idle transaction on c holds the
 // migration lock while work uses another connection. c leaves the pool, which may have a size of one.
-func besideMigrationTx(ctx context.Context, c *pgxpool.Conn, t *engine.Table, work func() error) (bool, error) {
+func besideMigrationTx(ctx context.Context, c *pgxpool.Conn, t *schema.Table, work func() error) (bool, error) {
 	var holder *pgx.Conn
 	locked, err := inMigrationTx(ctx, c.Conn(), t, func() error {
 		holder = c.Hijack()
@@ -125,7 +126,7 @@ func besideMigrationTx(ctx context.Context, c *pgxpool.Conn, t *engine.Table, wo
 }
 
 // inMigrationTx runs work while a transaction on c holds the migration lock.
-func inMigrationTx(ctx context.Context, c *pgx.Conn, t *engine.Table, work func() error) (locked bool, err error) {
+func inMigrationTx(ctx context.Context, c *pgx.Conn, t *schema.Table, work func() error) (locked bool, err error) {
 	defer func() { err = errors.Join(err, rollbackAfter(c, err)) }()
 	if _, err := c.Exec(ctx, begin+"; SET LOCAL statement_timeout = 0"); err != nil {
 		return false, err
@@ -146,7 +147,7 @@ func inMigrationTx(ctx context.Context, c *pgx.Conn, t *engine.Table, work func(
 
 // inMigrationSession runs work on c while its session holds the migration lock. It then closes c, which
 // discards the lock and the settings. A concurrent build needs no lock timeout: it blocks no writer.
-func inMigrationSession(ctx context.Context, c *pgxpool.Conn, t *engine.Table, work func(engine.Execer) error) (bool, error) {
+func inMigrationSession(ctx context.Context, c *pgxpool.Conn, t *schema.Table, work func(driver.Execer) error) (bool, error) {
 	locked, err := tryMigrationLock(ctx, c.Conn(), "pg_try_advisory_lock", t)
 	if err == nil && !locked {
 		return false, nil
@@ -164,7 +165,7 @@ func inMigrationSession(ctx context.Context, c *pgxpool.Conn, t *engine.Table, w
 
 // tryMigrationLock calls an advisory lock function with the table's key, which all releases must share.
 // The simple protocol leaves no snapshot open that an index build would wait for.
-func tryMigrationLock(ctx context.Context, c *pgx.Conn, function string, t *engine.Table) (locked bool, err error) {
+func tryMigrationLock(ctx context.Context, c *pgx.Conn, function string, t *schema.Table) (locked bool, err error) {
 	const key = `hashtextextended(format('settle migrate %s.%s', coalesce(nullif($1::text, ''),
 		(SELECT n.nspname FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace WHERE c.oid = to_regclass(quote_ident($2::text))),
 		current_schema()), $2::text), 0)`

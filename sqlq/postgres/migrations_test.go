@@ -20,27 +20,27 @@ var (
 	_ schema.IndexGuard    = dialect{}
 )
 
-func database(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }
+func freshDatabase(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }
 
 func TestMigrations(t *testing.T) {
 	t.Parallel()
-	sqltest.Migrations(t, database)
+	sqltest.Migrations(t, freshDatabase)
 }
 
 func TestUpgradeUnderLoad(t *testing.T) {
-	sqltest.Upgrade(t, database)
+	sqltest.Upgrade(t, freshDatabase)
 }
 
 func TestDiff(t *testing.T) {
 	t.Parallel()
-	sqltest.Diff(t, database,
+	sqltest.Diff(t, freshDatabase,
 		"ALTER TABLE jobs ALTER COLUMN id TYPE integer", "ALTER TABLE jobs ALTER COLUMN unique_key TYPE varchar(20)", "ALTER TABLE jobs ALTER COLUMN created_at TYPE timestamptz(3)")
 }
 
 // A failed CREATE INDEX CONCURRENTLY leaves an invalid index that occupies the name.
 func TestDiffReplacesAnInvalidIndex(t *testing.T) {
 	t.Parallel()
-	db := database(t)
+	db := freshDatabase(t)
 	q := engine.NewQueue(db, sqlq.Standard("jobs", "main"))
 	var index string
 	for _, s := range q.Migrations() {

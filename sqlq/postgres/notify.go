@@ -18,10 +18,12 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// notifier implements engine.Bell with LISTEN/NOTIFY, to wake consumers in other processes. A DB
+// notifier implements database.Bell with LISTEN/NOTIFY, to wake consumers in other processes. A DB
 // with Options.Notify owns one until it is closed. It only reduces latency: consumers keep polling,
 // so a lost notification costs a few seconds.
 //
@@ -29,7 +31,7 @@ import (
 // goroutine runs while any consumer is open.
 type notifier struct {
 	pool      *pgxpool.Pool
-	shared    *engine.Shared
+	shared    *database.Shared
 	interval  time.Duration
 	fixedPoll bool        // Options.Poll is set
 	listening atomic.Bool // the listening connection is up
@@ -56,7 +58,7 @@ type notification struct{ channel, group string }
 // morePrefix marks a payload that also announces transactions that may commit soon afterwards.
 const morePrefix = "\x01"
 
-func newNotifier(pool *pgxpool.Pool, shared *engine.Shared, o Options) *notifier {
+func newNotifier(pool *pgxpool.Pool, shared *database.Shared, o Options) *notifier {
 	b := &notifier{pool: pool, shared: shared, logger: o.Logger, interval: o.NotifyEvery, fixedPoll: o.Poll != 0, dirty: make(chan struct{}, 1), lastInTx: make(map[notification]time.Time), pending: make(map[notification]struct{}), listeners: make(map[string]int)}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b
@@ -92,7 +94,7 @@ func payload(group string) string {
 	return group
 }
 
-// Ring implements engine.Bell.
+// Ring implements database.Bell.
 func (b *notifier) Ring(schema, table, group string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -121,10 +123,10 @@ const (
 	maxLastInTx = 1000
 )
 
-// Within implements engine.Bell. The server serializes commits that contain a NOTIFY, so only one
+// Within implements database.Bell. The server serializes commits that contain a NOTIFY, so only one
 // transaction per interval gets one. That transaction may roll back or stay open for long, so the
 // others schedule a separate notification.
-func (b *notifier) Within(schema, table, group string) []engine.Step {
+func (b *notifier) Within(schema, table, group string) []driver.Step {
 	n := notification{channel(schema, table), payload(group)}
 	now := time.Now()
 	b.mu.Lock()
@@ -140,7 +142,7 @@ func (b *notifier) Within(schema, table, group string) []engine.Step {
 	if b.interval > defaultNotifyEvery { // the separate notification may be late
 		n.group = morePrefix + n.group
 	}
-	return []engine.Step{{SQL: notifySQL, Args: []any{n.channel, n.group}}}
+	return []driver.Step{{SQL: notifySQL, Args: []any{n.channel, n.group}}}
 }
 
 // sendLoop sends the pending notifications at most once per interval, until close.
@@ -176,7 +178,7 @@ func (b *notifier) send(ctx context.Context, timeout time.Duration) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := b.pool.SendBatch(engine.WithSessionValues(ctx, b.shared), &batch).Close()
+	err := b.pool.SendBatch(consume.SessionValues(b.shared).AddTo(ctx), &batch).Close()
 	if err == nil || (dialect{}).MayBeOutage(err) { // warn logs the others
 		b.sends.Record(b.ctx, b.logger, sendTask, err)
 	}
@@ -207,10 +209,10 @@ const callTimeout = 10 * time.Second
 // finalSendTimeout bounds the send during close.
 const finalSendTimeout = 3 * time.Second
 
-// Hears implements engine.Bell.
+// Hears implements database.Bell.
 func (b *notifier) Hears() bool { return b.listening.Load() && !b.fixedPoll }
 
-// Listen implements engine.Bell.
+// Listen implements database.Bell.
 func (b *notifier) Listen(schema, table string) (stop func()) {
 	name := channel(schema, table)
 	b.addListeners(name, 1)
@@ -370,4 +372,4 @@ func (b *notifier) wake(name, group string) {
 	})
 }
 
-var _ engine.Bell = (*notifier)(nil)
+var _ database.Bell = (*notifier)(nil)

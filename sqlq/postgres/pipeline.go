@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file pipelines statements, so that a transaction takes one round trip including BEGIN and COMMIT.
@@ -20,7 +20,7 @@ const (
 )
 
 // pipeline sends head and then steps in one round trip, and reads their results.
-func pipeline(ctx context.Context, q querier, steps []engine.Step, head ...engine.Step) error {
+func pipeline(ctx context.Context, q querier, steps []driver.Step, head ...driver.Step) error {
 	if len(steps) == 0 {
 		return nil
 	}
@@ -41,7 +41,7 @@ func pipeline(ctx context.Context, q querier, steps []engine.Step, head ...engin
 
 // autocommit runs one step without the overhead of a pipeline. An error that follows the command
 // tag comes from the commit, not from the step.
-func autocommit(ctx context.Context, c *pgx.Conn, s *engine.Step) error {
+func autocommit(ctx context.Context, c *pgx.Conn, s *driver.Step) error {
 	result := singleResult{ctx: ctx, conn: c, step: s}
 	err := readStep(&result, s)
 	if err == nil {
@@ -53,7 +53,7 @@ func autocommit(ctx context.Context, c *pgx.Conn, s *engine.Step) error {
 	if result.tag.String() != "" {
 		return err
 	}
-	return &engine.StepError{Err: err}
+	return &driver.StepError{Err: err}
 }
 
 // stepResult is the part of pgx.BatchResults that reads one step.
@@ -66,7 +66,7 @@ type stepResult interface {
 type singleResult struct {
 	ctx  context.Context
 	conn *pgx.Conn
-	step *engine.Step
+	step *driver.Step
 	tag  pgconn.CommandTag
 	rows pgx.Rows
 }
@@ -82,27 +82,27 @@ func (r *singleResult) Query() (_ pgx.Rows, err error) {
 }
 
 // transact sends BEGIN, first, steps, COMMIT and after in one round trip.
-func transact(ctx context.Context, c *pgx.Conn, first, steps, after []engine.Step) error {
-	head := make([]engine.Step, 0, 1+len(first))
-	head = append(append(head, engine.Step{SQL: begin}), first...)
+func transact(ctx context.Context, c *pgx.Conn, first, steps, after []driver.Step) error {
+	head := make([]driver.Step, 0, 1+len(first))
+	head = append(append(head, driver.Step{SQL: begin}), first...)
 	return commitSteps(ctx, c, head, steps, after)
 }
 
 // commitSteps sends head, steps, COMMIT and after in one round trip. It leaves no transaction open.
-func commitSteps(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step) error {
+func commitSteps(ctx context.Context, c *pgx.Conn, head, steps, after []driver.Step) error {
 	committed, err := tryCommit(ctx, c, head, steps, after)
 	switch {
 	case err == nil, committed && len(after) == 0: // the next call detects a later failure
 		return nil
 	case committed:
-		return &engine.AfterError{Err: err}
+		return &driver.AfterError{Err: err}
 	default:
 		return errors.Join(commitError(err), rollbackAfter(c, err))
 	}
 }
 
 // tryCommit is like commitSteps, but leaves the transaction open if a step fails.
-func tryCommit(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step) (committed bool, err error) {
+func tryCommit(ctx context.Context, c *pgx.Conn, head, steps, after []driver.Step) (committed bool, err error) {
 	var b pgx.Batch
 	queueSteps(&b, head)
 	queueSteps(&b, steps)
@@ -137,7 +137,7 @@ func commitError(err error) error {
 	if errors.Is(err, pgx.ErrTxCommitRollback) || pgconn.SafeToRetry(err) || answered && rulesOutCommit(refused) {
 		return err
 	}
-	return engine.Unsure(err)
+	return driver.Unsure(err)
 }
 
 // rulesOutCommit reports whether an error proves that its transaction has not committed. A shutdown may
@@ -154,23 +154,23 @@ func rulesOutCommit(e *pgconn.PgError) bool {
 	return code == codeQueryCanceled || class != "57" && class != "08"
 }
 
-func queueSteps(b *pgx.Batch, steps []engine.Step) {
+func queueSteps(b *pgx.Batch, steps []driver.Step) {
 	for i := range steps {
 		b.Queue(steps[i].SQL, steps[i].Args...)
 	}
 }
 
 // readResults reads the results of steps. base is added to the index of a failed step.
-func readResults(results pgx.BatchResults, steps []engine.Step, base int) error {
+func readResults(results pgx.BatchResults, steps []driver.Step, base int) error {
 	for i := range steps {
 		if err := readStep(results, &steps[i]); err != nil {
-			return &engine.StepError{Index: max(base+i, 0), Err: err}
+			return &driver.StepError{Index: max(base+i, 0), Err: err}
 		}
 	}
 	return nil
 }
 
-func readStep(results stepResult, s *engine.Step) error {
+func readStep(results stepResult, s *driver.Step) error {
 	if s.Rows == nil {
 		tag, err := results.Exec()
 		if err == nil && s.Touched != nil {
@@ -197,7 +197,7 @@ func readStep(results stepResult, s *engine.Step) error {
 }
 
 var (
-	_ engine.DB   = (*pool)(nil)
-	_ engine.Conn = (*conn)(nil)
-	_ engine.Tx   = (*tx)(nil)
+	_ driver.DB   = (*pool)(nil)
+	_ driver.Conn = (*conn)(nil)
+	_ driver.Tx   = (*tx)(nil)
 )

@@ -12,14 +12,14 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/connlimit"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file adapts pgx pools and connections to the engine's interfaces.
 
-// rows adapts pgx.Rows to engine.Rows.
+// rows adapts pgx.Rows to driver.Rows.
 type rows struct{ pgx.Rows }
 
 func (r rows) Close() error {
@@ -29,7 +29,7 @@ func (r rows) Close() error {
 
 func affected(tag pgconn.CommandTag, err error) (int64, error) { return tag.RowsAffected(), err }
 
-func rowsOf(r pgx.Rows, err error) (engine.Rows, error) {
+func rowsOf(r pgx.Rows, err error) (driver.Rows, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ type querier interface {
 	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
 }
 
-// pool implements engine.DB.
+// pool implements driver.DB.
 type pool struct {
 	p        *pgxpool.Pool
 	durable  bool // commits of Batch wait for the disk
@@ -100,7 +100,7 @@ func (p *pool) Exec(ctx context.Context, sql string, args ...any) (_ int64, err 
 	return affected(tag, err)
 }
 
-func (p *pool) Batch(ctx context.Context, steps []engine.Step) (err error) {
+func (p *pool) Batch(ctx context.Context, steps []driver.Step) (err error) {
 	c, err := p.acquire(ctx)
 	if err != nil {
 		return err
@@ -108,14 +108,14 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) (err error) {
 	defer p.failover.checkIfTimedOut(ctx)
 	defer func() { c.release(err == nil) }()
 	native := c.Conn.Conn()
-	defer engine.Connected(ctx, func(ctx context.Context) { cancelQuery(ctx, native) })()
+	defer driver.Connected(ctx, func(ctx context.Context) { cancelQuery(ctx, native) })()
 	if err := p.batch(ctx, native, steps); err != nil || !p.durable {
 		return err
 	}
 	return checkReplicated(ctx, native)
 }
 
-func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step) error {
+func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []driver.Step) error {
 	first := lockSteps(ctx)
 	if needsPrimary(steps) { // Pgpool-II can hang if it sends a BEGIN to two servers and the rest to one
 		return pipeline(ctx, native, steps, append(first, plannerSteps(native, steps)...)...)
@@ -139,7 +139,7 @@ func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step)
 	return transact(ctx, native, first, steps, nil)
 }
 
-func (p *pool) Conn(ctx context.Context) (engine.Conn, error) {
+func (p *pool) Conn(ctx context.Context) (driver.Conn, error) {
 	c, err := p.acquire(ctx)
 	if err != nil {
 		return nil, err
@@ -147,7 +147,7 @@ func (p *pool) Conn(ctx context.Context) (engine.Conn, error) {
 	return &conn{c: c.Conn, use: c.use, native: c.Conn.Conn(), durable: p.durable}, nil
 }
 
-// conn implements engine.Conn. It holds a pooled connection until Close or Kill.
+// conn implements driver.Conn. It holds a pooled connection until Close or Kill.
 type conn struct {
 	c       *pgxpool.Conn
 	use     *admission.Statement
@@ -164,18 +164,18 @@ func (c *conn) Exec(ctx context.Context, sql string, args ...any) (int64, error)
 	return affected(c.native.Exec(ctx, sql, args...))
 }
 
-func (c *conn) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (c *conn) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	return rowsOf(c.native.Query(ctx, sql, args...))
 }
 
-func (c *conn) Batch(ctx context.Context, steps []engine.Step) error {
+func (c *conn) Batch(ctx context.Context, steps []driver.Step) error {
 	if first := plannerSteps(c.native, steps); len(first) > 0 {
 		return transact(ctx, c.native, first, steps, nil)
 	}
 	return pipeline(ctx, c.native, steps)
 }
 
-func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+func (c *conn) Begin(ctx context.Context, first ...driver.Step) (driver.Tx, error) {
 	setInHandler(c.native, true)
 	first = slices.Concat(lockSteps(ctx), plannerSteps(c.native, first), first)
 	var b pgx.Batch
@@ -196,22 +196,22 @@ func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, erro
 	return &tx{c: c, native: results.Tx()}, nil
 }
 
-func (c *conn) Transact(ctx context.Context, steps, after []engine.Step) error {
+func (c *conn) Transact(ctx context.Context, steps, after []driver.Step) error {
 	if len(steps) > 0 {
 		return transact(ctx, c.native, plannerSteps(c.native, steps), steps, after)
 	}
 	if err := pipeline(ctx, c.native, after); err != nil {
-		return &engine.AfterError{Err: err}
+		return &driver.AfterError{Err: err}
 	}
 	return nil
 }
 
-// Name implements engine.Conn. It is empty, because the claim returns the transaction id.
+// Name implements driver.Conn. It is empty, because the claim returns the transaction id.
 func (c *conn) Name() string { return "" }
 
 func (c *conn) Ping(ctx context.Context) error { return c.native.Ping(ctx) }
 
-// Cancel implements engine.Conn.
+// Cancel implements driver.Conn.
 func (c *conn) Cancel(ctx context.Context) { cancelQuery(ctx, c.native) }
 
 // cancelQuery asks the server to cancel the running statement. If the request is lost, the

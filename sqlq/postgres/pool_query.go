@@ -6,21 +6,21 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// Query implements engine.Execer. A poll gets the planner settings of a claim, because the server keeps its
+// Query implements driver.Execer. A poll gets the planner settings of a claim, because the server keeps its
 // plan while the table grows. On a connection that is not tuned, the settings precede the query in one
 // pipeline. That is one implicit transaction, so they end with the query.
-func (p *pool) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (p *pool) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	c, err := p.acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer p.failover.checkIfTimedOut(ctx)
-	var settings []engine.Step
+	var settings []driver.Step
 	if sqlcall.IsPoll(ctx) {
-		settings = plannerSteps(c.Conn.Conn(), []engine.Step{{Walk: true}})
+		settings = plannerSteps(c.Conn.Conn(), []driver.Step{{Walk: true}})
 	}
 	r := &pooledRows{conn: c}
 	if len(settings) == 0 {

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // behindPooler opens the database through PgBouncer and returns a table in a new schema. The table
@@ -45,7 +46,7 @@ func TestPooler_MigratesOnAPoolOfOne(t *testing.T) {
 		_, err := ex.Exec(ctx, "SELECT 1")
 		return err
 	}
-	migrated, err := dialect{}.TryMigration(ctx, db.db.DB, &engine.Table{Table: table}, true, alone)
+	migrated, err := dialect{}.TryMigration(ctx, db.db.DB, &schema.Table{Table: table}, true, alone)
 	require.NoError(t, err)
 	assert.True(t, migrated)
 }

@@ -83,6 +83,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/connlimit"
+	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // Options configures a [DB]. Zero values select the defaults.
@@ -139,7 +141,7 @@ type DB struct {
 	line     *admission.Line // of pool
 	room     *engine.Room    // the connection budget of appPool
 	db       engine.Database
-	shared   *engine.Shared
+	shared   *database.Shared
 	notifier *notifier // nil without Notify
 	std      sqlPools
 
@@ -204,7 +206,7 @@ func Open(dsn string, o Options) (*DB, error) {
 		return errors.Join(setConformingStrings(ctx, c), tuneSession(ctx, c))
 	}
 	config.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
-		return p.IdleDuration > time.Second && !engine.Repeated(ctx) // one second is pgxpool's default
+		return p.IdleDuration > time.Second && !driver.Repeated(ctx) // one second is pgxpool's default
 	}
 	pool, err := pgxpool.NewWithConfig(context.Background(), config)
 	if err != nil {
@@ -266,10 +268,10 @@ func (o Options) check() (Options, error) {
 }
 
 // durable makes a transaction's commit wait for the disk if synchronous_commit is off.
-var durable = []engine.Step{{SQL: "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"}}
+var durable = []driver.Step{{SQL: "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"}}
 
 func (d *DB) setUp(o Options) {
-	d.shared = &engine.Shared{}
+	d.shared = &database.Shared{}
 	size := int(d.pool.Config().MaxConns)
 	d.line = admission.New(func() int { return size }, d.overflow.size())
 	d.db = engine.Database{
@@ -280,7 +282,7 @@ func (d *DB) setUp(o Options) {
 		OnError: d.failover.observe,
 		Server:  serverOf(d.pool.Config().ConnConfig),
 		Room:    roomOf(d.pool),
-		Shared:  func(context.Context) (*engine.Shared, error) { return d.shared, nil },
+		Shared:  func(context.Context) (*database.Shared, error) { return d.shared, nil },
 	}
 	if o.Notify {
 		d.notifier = newNotifier(d.pool, d.shared, o)

@@ -2,7 +2,7 @@ package postgres
 
 import (
 	"context"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"errors"
 	"testing"
 
@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 func TestPublish_LostCommitReplyIsUnconfirmed(t *testing.T) {
@@ -103,7 +104,7 @@ type otherDriver struct {
 
 func (d otherDriver) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	for _, arg := range args {
-		if _, err := driver.DefaultParameterConverter.ConvertValue(arg); err != nil {
+		if _, err := sqldriver.DefaultParameterConverter.ConvertValue(arg); err != nil {
 			return nil, err
 		}
 	}
@@ -112,9 +113,9 @@ func (d otherDriver) Query(ctx context.Context, sql string, args ...any) (engine
 
 func (d otherDriver) Batch(ctx context.Context, steps []engine.Step) error {
 	err := d.Execer.Batch(ctx, steps)
-	step, _ := errors.AsType[*engine.StepError](err)
+	step, _ := errors.AsType[*driver.StepError](err)
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && step != nil {
-		return &engine.StepError{Index: step.Index, Err: d.newError(map[byte]string{'C': e.Code, 'M': e.Message})}
+		return &driver.StepError{Index: step.Index, Err: d.newError(map[byte]string{'C': e.Code, 'M': e.Message})}
 	}
 	return err
 }

@@ -19,7 +19,7 @@ import (
 
 func TestCompletedRows_NeverRunAgain(t *testing.T) {
 	t.Parallel()
-	sqltest.Completed(t, database, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
+	sqltest.Completed(t, freshDatabase, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
 }
 
 func TestJobRecord_KeepsWhatHappened(t *testing.T) {

@@ -3,7 +3,7 @@ package postgres
 import (
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file keeps reads away from a standby behind a proxy.
@@ -17,8 +17,8 @@ const (
 
 // OnPrimary returns the steps of a transaction that runs reads on the primary, or fails. Pgpool-II routes
 // each statement by itself, and other poolers send all to the server that askPrimary checks.
-func (dialect) OnPrimary(reads []engine.Step) []engine.Step {
-	all := []engine.Step{{SQL: askPrimary, Rows: rejectStandby}}
+func (dialect) OnPrimary(reads []driver.Step) []driver.Step {
+	all := []driver.Step{{SQL: askPrimary, Rows: rejectStandby}}
 	for _, read := range reads {
 		read.SQL = noLoadBalance + read.SQL
 		all = append(all, read)
@@ -27,7 +27,7 @@ func (dialect) OnPrimary(reads []engine.Step) []engine.Step {
 }
 
 // rejectStandby fails as a write would, because some proxies send even a write to a standby.
-func rejectStandby(rows engine.Rows) error {
+func rejectStandby(rows driver.Rows) error {
 	var standby bool
 	if rows.Next() {
 		if err := rows.Scan(&standby); err != nil {
@@ -41,7 +41,7 @@ func rejectStandby(rows engine.Rows) error {
 }
 
 // needsPrimary reports whether steps come from OnPrimary.
-func needsPrimary(steps []engine.Step) bool { return len(steps) > 0 && steps[0].SQL == askPrimary }
+func needsPrimary(steps []driver.Step) bool { return len(steps) > 0 && steps[0].SQL == askPrimary }
 
 // ReadOnly reports whether err comes from a standby or a read-only session.
 func (dialect) ReadOnly(err error) bool { return isReadOnly(err) }

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file handles synchronous replication, where a commit waits for a standby. If that wait is
@@ -33,5 +33,5 @@ func checkReplicated(ctx context.Context, c *pgx.Conn) error {
 	if data[unreplicatedKey] == nil && !mayBeCancelled {
 		return nil
 	}
-	return engine.Unsure(fmt.Errorf("%w: committed on the primary, but a synchronous standby may not have confirmed it", settle.ErrUnconfirmed))
+	return driver.Unsure(fmt.Errorf("%w: committed on the primary, but a synchronous standby may not have confirmed it", settle.ErrUnconfirmed))
 }

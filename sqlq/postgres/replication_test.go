@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // If the wait for a synchronous standby is cancelled, the commit exists only on the primary. A test
@@ -29,7 +30,7 @@ func TestPublish_CancelledStandbyWaitIsUnconfirmed(t *testing.T) {
 	}
 	err := db.db.Durable.Batch(t.Context(), steps("SyncRepWaitForLSN"))
 	require.ErrorIs(t, err, settle.ErrUnconfirmed)
-	assert.True(t, engine.IsUnsure(err))
+	assert.True(t, driver.IsUnsure(err))
 	require.NoError(t, db.db.Durable.Batch(t.Context(), steps("exec_stmt_raise")), "another notice, on the same connection")
 	require.NoError(t, db.db.DB.Batch(t.Context(), steps("SyncRepWaitForLSN")), "a settlement that is lost with the primary only causes a redelivery")
 	require.NoError(t, db.db.Durable.Batch(t.Context(), steps("")))

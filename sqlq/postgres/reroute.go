@@ -5,7 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file tells a row that a trigger or rule has stored elsewhere from one that it has discarded. The
@@ -14,7 +15,7 @@ import (
 
 // rerouters returns a query for the text of each trigger and rule that can replace an INSERT into the
 // table with another write.
-func rerouters(l *engine.Layout) string {
+func rerouters(l *schema.Layout) string {
 	return fmt.Sprintf(`SELECT p.prosrc AS body FROM pg_trigger AS t JOIN pg_proc AS p ON p.oid = t.tgfoid
 			WHERE t.tgrelid = to_regclass(%s) AND t.tgtype & 7 = 7 AND t.tgenabled <> 'D' AND p.prosrc ~* %s AND p.prosrc ~* %s
 		UNION ALL SELECT pg_get_ruledef(r.oid) FROM pg_rewrite AS r
@@ -22,8 +23,8 @@ func rerouters(l *engine.Layout) string {
 		literal(l.Ref()), literal(`\mreturn\s+null\M`), literal(`\m(insert\s+into|merge\s+into|update\s[^;]+\sset|execute|perform|call)\s`))
 }
 
-// Missing implements engine.Dialect.
-func (dialect) Missing(l *engine.Layout) string {
+// Missing implements schema.Dialect.
+func (dialect) Missing(l *schema.Layout) string {
 	return fmt.Sprintf("SELECT 1 WHERE (%s OR %s) AND NOT EXISTS (%s)", childless(literal(l.Ref())), keepsRows(l), rerouters(l))
 }
 
@@ -47,7 +48,7 @@ type routes struct {
 }
 
 // readRoutes reads the routes of a table from the text of its triggers and rules.
-func readRoutes(ctx context.Context, db engine.Execer, l *engine.Layout) (routes, error) {
+func readRoutes(ctx context.Context, db driver.Execer, l *schema.Layout) (routes, error) {
 	table := "to_regclass(" + literal(l.Ref()) + ")"
 	text := fmt.Sprintf(`WITH rerouters AS (%[1]s),
 			words AS (SELECT regexp_split_to_table(lower(body), %[2]s) AS word FROM rerouters
@@ -95,7 +96,7 @@ func (r routes) destinations(table string) string {
 
 // countReroutes sets ChildInserts and ChildLocks in rules. It leaves them empty if the table reroutes no
 // rows, or if the statistics would miss them.
-func countReroutes(ctx context.Context, db engine.Execer, l *engine.Layout, rules *engine.SetRules) error {
+func countReroutes(ctx context.Context, db driver.Execer, l *schema.Layout, rules *schema.SetRules) error {
 	r, err := readRoutes(ctx, db, l)
 	if err != nil {
 		return err

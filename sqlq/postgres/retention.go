@@ -3,15 +3,15 @@ package postgres
 import (
 	"fmt"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // DeleteUnlocked deletes the rows in :among that meet a condition and are not locked.
-func (d dialect) DeleteUnlocked(l *engine.Layout, condition string) string {
-	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(%s))", l.Ref(), l.Q(engine.RoleID), d.SelectUnlocked(l, condition))
+func (d dialect) DeleteUnlocked(l *schema.Layout, condition string) string {
+	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(%s))", l.Ref(), l.Q(schema.RoleID), d.SelectUnlocked(l, condition))
 }
 
 // SelectUnlocked locks the rows that DeleteUnlocked deletes, and selects their ids.
-func (dialect) SelectUnlocked(l *engine.Layout, condition string) string {
-	return fmt.Sprintf("SELECT t.%s FROM %s AS t WHERE %s AND %s FOR UPDATE SKIP LOCKED", l.Q(engine.RoleID), l.Ref(), l.Among("t"), condition)
+func (dialect) SelectUnlocked(l *schema.Layout, condition string) string {
+	return fmt.Sprintf("SELECT t.%s FROM %s AS t WHERE %s AND %s FOR UPDATE SKIP LOCKED", l.Q(schema.RoleID), l.Ref(), l.Among("t"), condition)
 }

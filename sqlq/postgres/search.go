@@ -6,26 +6,27 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle/internal/keylookup"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file implements schema.Searcher.
 
 // MayEqual compares in the column's type. The server rejects a parameter that its encoding lacks, so the
 // encoding must be one that Misfit checks.
-func (d dialect) MayEqual(c engine.Column, ref, param, value string) string {
+func (d dialect) MayEqual(c schema.Column, ref, param, value string) string {
 	switch {
-	case c.Kind == engine.KindInteger, c.Kind == engine.KindUUID, len(c.Labels) > 0:
-	case c.Kind != engine.KindText && c.Type != "bpchar" && c.Type != "citext":
+	case c.Kind == schema.KindInteger, c.Kind == schema.KindUUID, len(c.Labels) > 0:
+	case c.Kind != schema.KindText && c.Type != "bpchar" && c.Type != "citext":
 		return ""
 	case c.Charset != "UTF8" && charsets[c.Charset] == nil && !keylookup.NeedsNoEscape(value):
 		return ""
 	}
-	return ref + " = " + d.In(engine.RoleKey, c, param)
+	return ref + " = " + d.In(schema.RoleKey, c, param)
 }
 
 // MayHaveHeader parses only jsonb. Other types can hold text that the server cannot parse.
-func (d dialect) MayHaveHeader(c engine.Column, ref, name, param string) string {
+func (d dialect) MayHaveHeader(c schema.Column, ref, name, param string) string {
 	if c.Type == "jsonb" {
 		return d.Header(c, ref, name) + " = " + cast(param, "text")
 	}
@@ -34,9 +35,9 @@ func (d dialect) MayHaveHeader(c engine.Column, ref, name, param string) string 
 }
 
 // SearchedPayload encodes bytes, because they need not be valid text. That doubles each backslash.
-func (d dialect) SearchedPayload(c engine.Column, ref string) string {
-	text := d.Out(engine.RolePayload, c, ref)
-	if c.Kind == engine.KindBytes {
+func (d dialect) SearchedPayload(c schema.Column, ref string) string {
+	text := d.Out(schema.RolePayload, c, ref)
+	if c.Kind == schema.KindBytes {
 		text = "encode(" + ref + ", 'escape')"
 	}
 	return "(" + text + `) COLLATE "C"`
@@ -48,7 +49,7 @@ func (dialect) Contains(text, param string) string {
 }
 
 // WalkedCompleted needs no hint.
-func (dialect) WalkedCompleted(l *engine.Layout) string { return l.Ref() + " AS t" }
+func (dialect) WalkedCompleted(l *schema.Layout) string { return l.Ref() + " AS t" }
 
 // keyLookupsSQL reports whether table $1 has an index that begins with the key $2, one that begins with the
 // unique key $3, and one that begins with the group $4 and $3. An index may omit NULL keys.
@@ -63,7 +64,7 @@ const keyLookupsSQL = `
 		WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND m.amname IN ('btree', 'hash')) AS found`
 
 // KeyLookups ignores an index that is still being built, or that has another collation than its column.
-func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found keylookup.Indexes, err error) {
+func (dialect) KeyLookups(ctx context.Context, ex driver.Execer, l *schema.Layout) (found keylookup.Indexes, err error) {
 	rows, err := ex.Query(ctx, keyLookupsSQL, l.Ref(), l.Key, l.Unique, l.Group)
 	if err != nil {
 		return found, err
@@ -80,16 +81,16 @@ func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layou
 		found.ByUnique = table
 	}
 	if uniqueInGroup && !unique {
-		found.AnyGroup = fmt.Sprintf("t.%s = ANY(ARRAY(%s))", l.Q(engine.RoleGroup), keylookup.GroupsWithUniqueKeys(table, l.Q(engine.RoleGroup), l.Q(engine.RoleUnique)))
+		found.AnyGroup = fmt.Sprintf("t.%s = ANY(ARRAY(%s))", l.Q(schema.RoleGroup), keylookup.GroupsWithUniqueKeys(table, l.Q(schema.RoleGroup), l.Q(schema.RoleUnique)))
 	}
 	return found, errors.Join(err, rows.Err(), rows.Close())
 }
 
 // CreateKeyLookup omits CONCURRENTLY for a partitioned table, which does not support it.
-func (dialect) CreateKeyLookup(l *engine.Layout) string {
+func (dialect) CreateKeyLookup(l *schema.Layout) string {
 	how := " CONCURRENTLY"
-	if l.Column(engine.RoleKey).Parted {
+	if l.Column(schema.RoleKey).Parted {
 		how = ""
 	}
-	return fmt.Sprintf("CREATE INDEX%s %s ON %s (%s) WHERE %[4]s IS NOT NULL", how, quote(indexName(l.Name, keylookup.Suffix)), l.Ref(), l.Q(engine.RoleKey))
+	return fmt.Sprintf("CREATE INDEX%s %s ON %s (%s) WHERE %[4]s IS NOT NULL", how, quote(indexName(l.Name, keylookup.Suffix)), l.Ref(), l.Q(schema.RoleKey))
 }

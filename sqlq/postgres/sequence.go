@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file recognizes a duplicate key that a sequence has generated.
@@ -35,7 +35,7 @@ const keySequenceSQL = `
 
 // LaggingSequence returns the sequence that generated the duplicate key of failure, if any, and the
 // statement that advances it. The key may be in another table, which a trigger writes to.
-func (dialect) LaggingSequence(ctx context.Context, ex engine.Execer, failure error) (name, fix string, err error) {
+func (dialect) LaggingSequence(ctx context.Context, ex driver.Execer, failure error) (name, fix string, err error) {
 	if !hasCode(failure, codeDuplicateKey) {
 		return "", "", nil
 	}

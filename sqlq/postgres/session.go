@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file sets up sessions so that claims use their index. The server plans a prepared statement
@@ -66,13 +66,13 @@ func isDirect(ctx context.Context, c *pgx.Conn) (bool, error) {
 }
 
 // plannerSteps returns the planner settings that must precede steps, if c is not tuned.
-func plannerSteps(c *pgx.Conn, steps []engine.Step) []engine.Step {
+func plannerSteps(c *pgx.Conn, steps []driver.Step) []driver.Step {
 	switch {
 	case c.PgConn().CustomData()[tunedKey] != nil:
-	case slices.ContainsFunc(steps, func(s engine.Step) bool { return s.Walk }):
-		return []engine.Step{{SQL: claimPlanner}}
-	case slices.ContainsFunc(steps, func(s engine.Step) bool { return s.ByID }):
-		return []engine.Step{{SQL: settlePlanner}}
+	case slices.ContainsFunc(steps, func(s driver.Step) bool { return s.Walk }):
+		return []driver.Step{{SQL: claimPlanner}}
+	case slices.ContainsFunc(steps, func(s driver.Step) bool { return s.ByID }):
+		return []driver.Step{{SQL: settlePlanner}}
 	}
 	return nil
 }
@@ -82,18 +82,18 @@ func (dialect) LimitsLockWaits() {}
 
 // lockSteps returns the step that sets the lock timeout of the call under ctx, if it has one. The setting
 // ends with the transaction, so it is safe on a wrapped pool and behind a pooler.
-func lockSteps(ctx context.Context) []engine.Step {
+func lockSteps(ctx context.Context) []driver.Step {
 	timeout := admission.CallOf(ctx).LockTimeout
 	if timeout == 0 {
 		return nil
 	}
 	millis := strconv.FormatInt(max(timeout.Milliseconds(), 1), 10)
-	return []engine.Step{{SQL: "SELECT set_config('lock_timeout', $1, true)", Args: []any{millis}}}
+	return []driver.Step{{SQL: "SELECT set_config('lock_timeout', $1, true)", Args: []any{millis}}}
 }
 
-// HandlerSettings implements engine.Dialect.
-func (dialect) HandlerSettings() []engine.Step {
-	return []engine.Step{{SQL: defaultPlanner + ", " + saveRole}}
+// HandlerSettings implements schema.Dialect.
+func (dialect) HandlerSettings() []driver.Step {
+	return []driver.Step{{SQL: defaultPlanner + ", " + saveRole}}
 }
 
 // setConformingStrings turns standard_conforming_strings on. pgx relies on it, and a role may have

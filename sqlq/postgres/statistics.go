@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file runs ANALYZE on a table that has grown since its statistics were taken. For a nearly empty
@@ -24,14 +26,14 @@ var smallTableSQL = fmt.Sprintf(`SELECT bool_and(pg_has_role(c.relowner, 'USAGE'
 	WHERE c.oid = ANY(ARRAY(SELECT relid FROM pg_partition_tree(to_regclass($1))) || to_regclass($1)) AND %s
 	HAVING sum(c.reltuples) FILTER (WHERE c.relkind = 'r' AND c.reltuples >= 0) < %d`, childless("$1"), fewRows)
 
-// Analyze implements engine.Dialect. New statistics make all sessions replan.
-func (dialect) Analyze(ctx context.Context, l *engine.Layout, run engine.Run) error {
-	return run(ctx, func(tx engine.Execer) error { return analyze(ctx, tx, l) })
+// Analyze implements schema.Dialect. New statistics make all sessions replan.
+func (dialect) Analyze(ctx context.Context, l *schema.Layout, run driver.Run) error {
+	return run(ctx, func(tx driver.Execer) error { return analyze(ctx, tx, l) })
 }
 
-func analyze(ctx context.Context, tx engine.Execer, l *engine.Layout) error {
+func analyze(ctx context.Context, tx driver.Execer, l *schema.Layout) error {
 	var small, allowed bool
-	err := tx.Batch(ctx, []engine.Step{{SQL: claimPlanner}, {SQL: smallTableSQL, Args: []any{l.Ref()}, Rows: func(rows engine.Rows) error {
+	err := tx.Batch(ctx, []driver.Step{{SQL: claimPlanner}, {SQL: smallTableSQL, Args: []any{l.Ref()}, Rows: func(rows driver.Rows) error {
 		if small = rows.Next(); !small {
 			return nil
 		}
@@ -45,11 +47,11 @@ func analyze(ctx context.Context, tx engine.Execer, l *engine.Layout) error {
 	}
 	if !allowed {
 		return fmt.Errorf("%w: claims and settlements may be slow until autovacuum runs; let the consumer run ANALYZE with GRANT MAINTAIN ON %s, or before PostgreSQL 17 make its user the owner",
-			engine.ErrStaleStatistics, l.Ref())
+			consume.ErrStaleStatistics, l.Ref())
 	}
 	_, err = tx.Exec(ctx, "ANALYZE (SKIP_LOCKED) "+l.Ref()) // blocks neither readers nor writers
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("%w, and the consumer's ANALYZE timed out; run: ANALYZE %s", engine.ErrStaleStatistics, l.Ref())
+		return fmt.Errorf("%w, and the consumer's ANALYZE timed out; run: ANALYZE %s", consume.ErrStaleStatistics, l.Ref())
 	}
 	return err
 }

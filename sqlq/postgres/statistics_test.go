@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 const burst = 20_000
@@ -146,7 +146,7 @@ func TestAnalyze_RunsWhenBacklogOutgrowsStatistics(t *testing.T) {
 			}
 			var warnings atomic.Int32
 			open := sqltest.Open(t, consumer.Queue(table), settle.Registration{Workers: 64, Notify: func(n settle.Notice) {
-				if n.Kind == settle.NoticeWeakened && errors.Is(n.Err, engine.ErrStaleStatistics) {
+				if n.Kind == settle.NoticeWeakened && errors.Is(n.Err, consume.ErrStaleStatistics) {
 					assert.ErrorContains(t, n.Err, "GRANT MAINTAIN")
 					warnings.Add(1)
 				}

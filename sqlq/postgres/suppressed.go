@@ -3,7 +3,8 @@ package postgres
 import (
 	"context"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // suppressors counts a table that may ignore an UPDATE or DELETE of a row without an error: through
@@ -14,7 +15,7 @@ var suppressors = `
 			AND t.tgrelid = ANY (` + family("c.oid") + `)))`
 
 // Suppresses makes the engine verify settlements before it releases their locks.
-func (dialect) Suppresses(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
+func (dialect) Suppresses(ctx context.Context, db driver.Execer, l *schema.Layout) (bool, error) {
 	n, err := queryCount(ctx, db, suppressors, l.Ref())
 	return n > 0, err
 }

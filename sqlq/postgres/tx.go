@@ -7,13 +7,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file has the transactions that stay open between calls: the engine's, a handler's view of
 // it, and a caller's own.
 
-// tx implements engine.Tx. It occupies its conn from Begin until the commit or rollback.
+// tx implements driver.Tx. It occupies its conn from Begin until the commit or rollback.
 type tx struct {
 	c            *conn
 	native       pgx.Tx
@@ -41,7 +41,7 @@ func (t *tx) checkOpen() error {
 
 func (t *tx) Exec(ctx context.Context, sql string, args ...any) (n int64, err error) {
 	if t.afterHandler {
-		err = t.Batch(ctx, []engine.Step{{SQL: sql, Args: args, Touched: func(touched int64) { n = touched }}})
+		err = t.Batch(ctx, []driver.Step{{SQL: sql, Args: args, Touched: func(touched int64) { n = touched }}})
 		return n, err
 	}
 	if err := t.checkOpen(); err != nil {
@@ -50,21 +50,21 @@ func (t *tx) Exec(ctx context.Context, sql string, args ...any) (n int64, err er
 	return t.c.Exec(ctx, sql, args...)
 }
 
-func (t *tx) Query(ctx context.Context, sql string, args ...any) (found engine.Rows, err error) {
+func (t *tx) Query(ctx context.Context, sql string, args ...any) (found driver.Rows, err error) {
 	if err := t.checkOpen(); err != nil {
 		return nil, err
 	}
 	if !t.afterHandler {
 		return t.c.Query(ctx, sql, args...)
 	}
-	err = t.withOwnRole(ctx, sql, func(head []engine.Step) error {
+	err = t.withOwnRole(ctx, sql, func(head []driver.Step) error {
 		found, err = queryAfter(ctx, t.c.native, head, sql, args)
 		return err
 	})
 	return found, err
 }
 
-func (t *tx) Batch(ctx context.Context, steps []engine.Step) error {
+func (t *tx) Batch(ctx context.Context, steps []driver.Step) error {
 	if err := t.checkOpen(); err != nil {
 		return err
 	}
@@ -80,10 +80,10 @@ func (t *tx) Batch(ctx context.Context, steps []engine.Step) error {
 	if len(steps) == 0 {
 		return nil
 	}
-	return t.withOwnRole(ctx, steps[0].SQL, func(head []engine.Step) error { return pipeline(ctx, t.c.native, steps, head...) })
+	return t.withOwnRole(ctx, steps[0].SQL, func(head []driver.Step) error { return pipeline(ctx, t.c.native, steps, head...) })
 }
 
-func (t *tx) Commit(ctx context.Context, last, after []engine.Step) error {
+func (t *tx) Commit(ctx context.Context, last, after []driver.Step) error {
 	if !t.shared {
 		if err := commitSteps(ctx, t.c.native, nil, last, after); err != nil || !t.c.durable {
 			return err
@@ -99,13 +99,13 @@ func (t *tx) Commit(ctx context.Context, last, after []engine.Step) error {
 		return errors.Join(commitError(err), rollbackAfter(t.c.native, err))
 	}
 	if err := pipeline(ctx, t.c.native, after); err != nil {
-		return &engine.AfterError{Err: err}
+		return &driver.AfterError{Err: err}
 	}
 	return nil
 }
 
-// CommitOr implements engine.Tx.
-func (t *tx) CommitOr(ctx context.Context, last []engine.Step, back string) (open bool, err error) {
+// CommitOr implements driver.Tx.
+func (t *tx) CommitOr(ctx context.Context, last []driver.Step, back string) (open bool, err error) {
 	if t.shared {
 		err = t.Batch(ctx, last)
 		if err == nil {
@@ -118,7 +118,7 @@ func (t *tx) CommitOr(ctx context.Context, last []engine.Step, back string) (ope
 		// The steps may have failed because ctx ended.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 		defer cancel()
-		if pipeline(ctx, t.c.native, []engine.Step{{SQL: back}}) == nil {
+		if pipeline(ctx, t.c.native, []driver.Step{{SQL: back}}) == nil {
 			return true, err
 		}
 	}
@@ -155,17 +155,17 @@ var errHandlerEndsTx = errors.New("postgres: a handler must not commit or roll b
 func (handlerTx) Commit(context.Context) error   { return errHandlerEndsTx }
 func (handlerTx) Rollback(context.Context) error { return errHandlerEndsTx }
 
-// userTx adapts a caller's transaction to engine.Execer.
+// userTx adapts a caller's transaction to driver.Execer.
 type userTx struct{ q querier }
 
 func (t userTx) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
 	return affected(t.q.Exec(ctx, sql, args...))
 }
 
-func (t userTx) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (t userTx) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	return rowsOf(t.q.Query(ctx, sql, args...))
 }
 
-func (t userTx) Batch(ctx context.Context, steps []engine.Step) error {
+func (t userTx) Batch(ctx context.Context, steps []driver.Step) error {
 	return pipeline(ctx, t.q, steps)
 }

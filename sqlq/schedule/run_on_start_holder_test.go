@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 var (
@@ -86,7 +87,7 @@ func TestRunOnStart_RepeatsTheFailedAttemptInEachKindOfTable(t *testing.T) {
 		fifo := sqlq.Standard("fifo", "main")
 		fifo.FIFO = true
 		tables := []sqlq.Table{custom, fifo}
-		if _, ok := d.db.Database().Dialect.(engine.Server); ok {
+		if _, ok := d.db.Database().Dialect.(schema.Server); ok {
 			tables = append(tables, sqltest.In(sqlq.Standard("locked", "main"), sqlq.RowLock{}), sqltest.In(sqlq.Standard("advisory", "main"), sqlq.AdvisoryLock{}))
 		}
 		for _, table := range tables {

@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -312,9 +313,9 @@ func TestScheduler_PublishesToOutbox(t *testing.T) {
 }
 
 // ahead is a dialect whose clock is a day ahead.
-type ahead struct{ engine.Dialect }
+type ahead struct{ schema.Dialect }
 
-func (a ahead) Now(c engine.Column) string {
+func (a ahead) Now(c schema.Column) string {
 	if a.Name() == "postgres" {
 		return "(" + a.Dialect.Now(c) + " + interval '1 day')"
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -150,7 +151,7 @@ func (p *storeProcess) execer(tx *sql.Tx) engine.Execer {
 	if _, ok := p.db.(*mysql.DB); ok {
 		return mysql.Tx(tx)
 	}
-	return engine.SQLTx(tx)
+	return driver.SQLTx(tx)
 }
 
 // storedJob is a row of the table "jobs".

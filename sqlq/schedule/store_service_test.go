@@ -19,7 +19,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -76,7 +76,7 @@ func TestStoreServe_AppliesOptionsAndMiddlewareAtEachEnqueue(t *testing.T) {
 			info, err := p.queue.Get(t.Context(), fmt.Sprint(jobs[i].id))
 			require.NoError(t, err)
 			assert.WithinDuration(t, start.Add(enqueued+10*time.Second), info.Due, time.Millisecond)
-			expires := p.db.Database().Dialect.Out(engine.RoleExpiresAt, engine.Column{}, "expires_at")
+			expires := p.db.Database().Dialect.Out(schema.RoleExpiresAt, schema.Column{}, "expires_at")
 			micros := sqltest.One[int64](t, p.db.Database(), fmt.Sprintf("SELECT %s FROM jobs WHERE id = %d", expires, jobs[i].id))
 			assert.WithinDuration(t, start.Add(enqueued+20*time.Second), time.UnixMicro(micros), time.Millisecond)
 		}

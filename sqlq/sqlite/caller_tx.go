@@ -5,7 +5,7 @@ import (
 	"database/sql"
 
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // callerTx runs statements in a transaction of the application or of a handler. Its errors name the
@@ -13,11 +13,11 @@ import (
 type callerTx struct{ tx *sql.Tx }
 
 func (t callerTx) Exec(ctx context.Context, query string, args ...any) (int64, error) {
-	n, err := engine.SQLTx(t.tx).Exec(ctx, query, args...)
+	n, err := driver.SQLTx(t.tx).Exec(ctx, query, args...)
 	return n, explainInTx(err)
 }
 
-func (t callerTx) Query(ctx context.Context, query string, args ...any) (engine.Rows, error) {
+func (t callerTx) Query(ctx context.Context, query string, args ...any) (driver.Rows, error) {
 	rows, err := t.tx.QueryContext(ctx, query, args...)
 	if err != nil {
 		return nil, explainInTx(err)
@@ -25,8 +25,8 @@ func (t callerTx) Query(ctx context.Context, query string, args ...any) (engine.
 	return nilBlobRows{rows}, nil
 }
 
-func (t callerTx) Batch(ctx context.Context, steps []engine.Step) error {
-	return engine.Sequence(ctx, t, steps)
+func (t callerTx) Batch(ctx context.Context, steps []driver.Step) error {
+	return driver.Sequence(ctx, t, steps)
 }
 
 // explainInTx adds the fix to an error that the connection's settings caused. A transaction that meets

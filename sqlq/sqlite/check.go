@@ -11,8 +11,9 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 func busy(err error) bool {
@@ -54,9 +55,9 @@ func (d dialect) Explain(source string, err error) error {
 	}
 }
 
-// Check implements engine.Dialect. It checks that the database is writable and durable, and checks
+// Check implements schema.Dialect. It checks that the database is writable and durable, and checks
 // the table and its indexes.
-func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, source string) ([]error, error) {
+func (d dialect) Check(ctx context.Context, db driver.DB, l *schema.Layout, source string) ([]error, error) {
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return nil, d.Explain(source, err)
@@ -69,28 +70,28 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 }
 
 // CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
-func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]error, error) {
+func (d dialect) CheckPool(ctx context.Context, db driver.DB, source string) ([]error, error) {
 	conn, err := db.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
-	k := &checker{d: d, c: conn, l: new(engine.Layout), source: source}
+	k := &checker{d: d, c: conn, l: new(schema.Layout), source: source}
 	err = errors.Join(k.checkDurability(ctx), conn.Close())
 	return k.warnings, err
 }
 
 // sharedQueries is a connection whose results are shared by the queues of a table that start together.
-type sharedQueries struct{ engine.Conn }
+type sharedQueries struct{ driver.Conn }
 
-func (c sharedQueries) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (c sharedQueries) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	return replay.Query(ctx, sql, args, func() (replay.Rows, error) { return c.Conn.Query(ctx, sql, args...) })
 }
 
 // checkWrites runs writes that match no row. An empty transaction detects neither a read-only file nor
 // a trigger that refers to a missing object.
-func checkWrites(ctx context.Context, conn engine.Conn, l *engine.Layout) error {
+func checkWrites(ctx context.Context, conn driver.Conn, l *schema.Layout) error {
 	writes := []string{fmt.Sprintf("DELETE FROM %s WHERE 0", l.Ref())}
-	for _, r := range []engine.Role{engine.RoleAttempt, engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt} {
+	for _, r := range []schema.Role{schema.RoleAttempt, schema.RoleRetryAfter, schema.RoleLockedUntil, schema.RoleProcessedAt} {
 		if l.Has(r) {
 			writes = append(writes, fmt.Sprintf("UPDATE %s SET %s = NULL WHERE 0", l.Ref(), l.Q(r)))
 		}
@@ -109,7 +110,7 @@ func checkWrites(ctx context.Context, conn engine.Conn, l *engine.Layout) error 
 	})
 }
 
-func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, source string) (_ []error, err error) {
+func (d dialect) check(ctx context.Context, conn driver.Conn, l *schema.Layout, source string) (_ []error, err error) {
 	if err := checkWrites(ctx, conn, l); err != nil {
 		if missingObject.MatchString(err.Error()) {
 			return nil, &settle.ConfigError{
@@ -136,7 +137,7 @@ func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, 
 
 // checkGroup rejects a group that its column would alter, or that a foreign key would reject.
 func (k *checker) checkGroup(ctx context.Context) error {
-	if err := k.l.Grouped(ctx, k.c, k.source); err != nil || !k.l.Has(engine.RoleGroup) {
+	if err := k.l.Grouped(ctx, k.c, k.source); err != nil || !k.l.Has(schema.RoleGroup) {
 		return err
 	}
 	if enforced, err := queryString(ctx, k.c, "PRAGMA foreign_keys"); err != nil || enforced == "0" {
@@ -144,7 +145,7 @@ func (k *checker) checkGroup(ctx context.Context) error {
 	}
 	var table, column string
 	var parents [][2]string
-	err := k.eachRow(ctx, []any{&table, &column}, func() { parents = append(parents, [2]string{engine.QuotedName(dialect{}, k.l.Schema, table), column}) },
+	err := k.eachRow(ctx, []any{&table, &column}, func() { parents = append(parents, [2]string{schema.QuotedName(dialect{}, k.l.Schema, table), column}) },
 		// A foreign key without a column refers to the parent's primary key.
 		`SELECT f."table", c FROM (SELECT *, coalesce("to", (SELECT name FROM pragma_table_info("table", ?2) WHERE pk = seq + 1)) AS c FROM pragma_foreign_key_list(?1, ?2)) AS f
 		WHERE "from" = ?3 COLLATE NOCASE AND c IS NOT NULL`, k.l.Name, k.schema(), k.l.Group)
@@ -159,11 +160,11 @@ func (k *checker) checkGroup(ctx context.Context) error {
 // checkLeaseTimes warns if the LockedUntil column of the first due rows contains text.
 func (k *checker) checkLeaseTimes(ctx context.Context) error {
 	l := k.l
-	if !l.Has(engine.RoleLockedUntil) {
+	if !l.Has(schema.RoleLockedUntil) {
 		return nil
 	}
-	first := strings.ReplaceAll(selectDue(l, "", "t."+l.Q(engine.RoleLockedUntil)), ":limit", fmt.Sprint(maxDueScan))
-	query, args, err := engine.CompileFor(k.d, l, fmt.Sprintf("SELECT 1 FROM (%s) WHERE a > %s LIMIT 1", first, maxInteger))
+	first := strings.ReplaceAll(selectDue(l, "", "t."+l.Q(schema.RoleLockedUntil)), ":limit", fmt.Sprint(maxDueScan))
+	query, args, err := schema.CompileFor(k.d, l, fmt.Sprintf("SELECT 1 FROM (%s) WHERE a > %s LIMIT 1", first, maxInteger))
 	if err != nil {
 		return err
 	}
@@ -174,7 +175,7 @@ func (k *checker) checkLeaseTimes(ctx context.Context) error {
 	return err
 }
 
-func queryString(ctx context.Context, db engine.Execer, query string) (string, error) {
+func queryString(ctx context.Context, db driver.Execer, query string) (string, error) {
 	rows, err := db.Query(ctx, query)
 	if err != nil {
 		return "", err
@@ -187,7 +188,7 @@ func queryString(ctx context.Context, db engine.Execer, query string) (string, e
 }
 
 // missingIndexes returns the indexes that the table needs and lacks, judging by the query plans.
-func (d dialect) missingIndexes(ctx context.Context, db engine.Execer, l *engine.Layout) ([]engine.Index, error) {
+func (d dialect) missingIndexes(ctx context.Context, db driver.Execer, l *schema.Layout) ([]schema.Index, error) {
 	heads := *l
 	heads.Runs = false // runs need the same indexes, but also sort their result
 	l = &heads
@@ -208,7 +209,7 @@ func (d dialect) missingIndexes(ctx context.Context, db engine.Execer, l *engine
 	if there || err != nil {
 		return nil, err
 	}
-	var missing []engine.Index
+	var missing []schema.Index
 	for i, q := range queries {
 		served, err := d.usesIndex(ctx, db, l, q)
 		if err != nil {
@@ -233,7 +234,7 @@ var (
 
 // usesIndex reports whether an index serves a query. The plan must not sort, scan the table or read
 // the processed rows, and must search one priority at a time.
-func (d dialect) usesIndex(ctx context.Context, db engine.Execer, l *engine.Layout, query string) (bool, error) {
+func (d dialect) usesIndex(ctx context.Context, db driver.Execer, l *schema.Layout, query string) (bool, error) {
 	plan, err := d.plan(ctx, db, query)
 	if err != nil {
 		return false, err
@@ -248,20 +249,20 @@ func (d dialect) usesIndex(ctx context.Context, db engine.Execer, l *engine.Layo
 			return false, nil
 		case used == nil && scanStep.MatchString(step):
 			return false, nil
-		case used != nil && l.Has(engine.RoleProcessedAt):
+		case used != nil && l.Has(schema.RoleProcessedAt):
 			ok, err := excludesProcessed(ctx, db, l, used[1])
 			if !ok || err != nil {
 				return false, err
 			}
 		}
-		levels = levels || strings.Contains(step, l.Priority+"=?") && (!l.Has(engine.RoleRetryAfter) || strings.Contains(step, l.RetryAfter+"<?"))
+		levels = levels || strings.Contains(step, l.Priority+"=?") && (!l.Has(schema.RoleRetryAfter) || strings.Contains(step, l.RetryAfter+"<?"))
 	}
-	return levels || !l.Has(engine.RolePriority), nil
+	return levels || !l.Has(schema.RolePriority), nil
 }
 
 // plan returns the steps of a query's plan.
-func (d dialect) plan(ctx context.Context, db engine.Execer, query string) ([]string, error) {
-	s, args, err := engine.Compile(d, query)
+func (d dialect) plan(ctx context.Context, db driver.Execer, query string) ([]string, error) {
+	s, args, err := schema.Compile(d, query)
 	if err != nil {
 		return nil, err
 	}
@@ -285,7 +286,7 @@ func (d dialect) plan(ctx context.Context, db engine.Execer, query string) ([]st
 
 // excludesProcessed reports whether an index is partial or has the ProcessedAt column, so that a
 // claim does not scan processed rows.
-func excludesProcessed(ctx context.Context, db engine.Execer, l *engine.Layout, name string) (bool, error) {
+func excludesProcessed(ctx context.Context, db driver.Execer, l *schema.Layout, name string) (bool, error) {
 	var schema any
 	if l.Schema != "" {
 		schema = l.Schema
@@ -301,15 +302,15 @@ func excludesProcessed(ctx context.Context, db engine.Execer, l *engine.Layout, 
 
 // hasIndexes reports whether the catalog lists the indexes that claims need. An index may have more
 // trailing columns than the recommended one, or cover all rows.
-func hasIndexes(ctx context.Context, db engine.Execer, l *engine.Layout, needed []engine.Index) (bool, error) {
-	schema := "main"
+func hasIndexes(ctx context.Context, db driver.Execer, l *schema.Layout, needed []schema.Index) (bool, error) {
+	schemaName := "main"
 	if l.Schema != "" {
-		schema = l.Schema
+		schemaName = l.Schema
 	}
 	// For each index, select its columns in order, with a minus before descending ones, then whether
 	// it is partial, and its SQL.
 	rows, err := db.Query(ctx, fmt.Sprintf(`SELECT (SELECT group_concat(CASE WHEN "desc" THEN '-' ELSE '' END || coalesce(name, '()') || ',', '') FROM (SELECT * FROM pragma_index_xinfo(i.name, ?2) WHERE "key" ORDER BY seqno)),
-		i.partial, coalesce((SELECT sql FROM %s.sqlite_master AS m WHERE m.name = i.name), '') FROM pragma_index_list(?1, ?2) AS i`, quote(schema)), l.Name, schema)
+		i.partial, coalesce((SELECT sql FROM %s.sqlite_master AS m WHERE m.name = i.name), '') FROM pragma_index_list(?1, ?2) AS i`, quote(schemaName)), l.Name, schemaName)
 	if err != nil {
 		return false, err
 	}
@@ -323,13 +324,13 @@ func hasIndexes(ctx context.Context, db engine.Execer, l *engine.Layout, needed 
 		for n, i := range needed {
 			want := ""
 			for _, r := range i.Columns {
-				if r == engine.RolePriority {
+				if r == schema.RolePriority {
 					want += "-"
 				}
 				want += l.ColumnName(r) + ","
 			}
 			ddl = strings.Join(strings.Fields(strings.NewReplacer("`", "", `"`, "", "[", "", "]", "", "(", " ", ")", " ").Replace(strings.ToLower(ddl))), " ")
-			of := slices.ContainsFunc(i.Alike(), func(conditions []engine.Condition) bool {
+			of := slices.ContainsFunc(i.Alike(), func(conditions []schema.Condition) bool {
 				var only []string
 				for _, c := range conditions {
 					only = append(only, strings.ToLower(c.SQL(l.ColumnName(c.Role))))

@@ -9,7 +9,8 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks for settings, triggers, foreign keys, unique indexes and constraints that can make
@@ -19,10 +20,10 @@ import (
 // lives for one call of Check.
 type checker struct {
 	d        dialect
-	c        engine.Conn
-	l        *engine.Layout
+	c        driver.Conn
+	l        *schema.Layout
 	source   string
-	missing  []engine.Index // needed by claims
+	missing  []schema.Index // needed by claims
 	warnings []error
 }
 
@@ -118,7 +119,7 @@ func (k *checker) checkTriggers(ctx context.Context) error {
 				}
 				return
 			case ours && event == "delete" && !k.l.Deletes(), !ours && event != "insert",
-				columns != "" && !slices.ContainsFunc(k.l.Writes(), func(r engine.Role) bool { return mentions(columns, k.l.ColumnName(r)) }):
+				columns != "" && !slices.ContainsFunc(k.l.Writes(), func(r schema.Role) bool { return mentions(columns, k.l.ColumnName(r)) }):
 				return
 			}
 		}
@@ -215,8 +216,8 @@ var checkWord = regexp.MustCompile(`(?i)^check\s*\(`)
 
 // parseChecks returns the CHECK constraints in a CREATE TABLE statement. SQLite keeps the statement
 // as its author wrote it.
-func parseChecks(ddl string) []engine.Check {
-	var all []engine.Check
+func parseChecks(ddl string) []schema.Check {
+	var all []schema.Check
 	words := make([]string, 2) // the last two tokens
 	for i := 0; i < len(ddl); {
 		rest := ddl[i:]
@@ -225,7 +226,7 @@ func parseChecks(ddl string) []engine.Check {
 		if open := checkWord.FindString(rest); open != "" && n == len("check") {
 			from := i + len(open) - 1
 			to := from + parenLen(ddl[from:])
-			c := engine.Check{Condition: ddl[from:to]}
+			c := schema.Check{Condition: ddl[from:to]}
 			if strings.EqualFold(words[0], "constraint") {
 				c.Name = strings.Trim(words[1], "\"`[]'")
 			}

@@ -4,12 +4,13 @@ import (
 	"context"
 	"errors"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// OfTable implements engine.Dialect. Only a deferred foreign key fails at commit, and SQLite does not
+// OfTable implements schema.Dialect. Only a deferred foreign key fails at commit, and SQLite does not
 // say which one. So OfTable reports whether any foreign key refers to the table.
-func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, err error) (bool, error) {
+func (dialect) OfTable(ctx context.Context, db driver.Execer, l *schema.Layout, err error) (bool, error) {
 	if code(err) != codeConstraint {
 		return false, nil
 	}
@@ -24,8 +25,8 @@ func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, 
 	return n > 0, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// Latest implements engine.Dialect. There is only one writer, which sees every earlier commit.
+// Latest implements schema.Dialect. There is only one writer, which sees every earlier commit.
 func (dialect) Latest(query string) string { return query }
 
-// NoWait implements engine.Dialect.
+// NoWait implements schema.Dialect.
 func (dialect) NoWait(query string) string { return query }

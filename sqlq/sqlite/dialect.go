@@ -10,16 +10,17 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// dialect implements engine.Dialect for SQLite. It is an immutable value.
+// dialect implements schema.Dialect for SQLite. It is an immutable value.
 type dialect struct {
-	engine.Plain
+	schema.Plain
 	path string // the file, for errors; empty for a wrapped pool
 }
 
-var _ engine.Dialect = dialect{}
+var _ schema.Dialect = dialect{}
 
 func (dialect) Name() string { return "sqlite" }
 
@@ -37,17 +38,17 @@ func (dialect) OneName(schema, table string) (string, string) {
 
 // DeadID lets the dead-letter table generate a new id if the old one is taken. A table without
 // AUTOINCREMENT reuses the ids of deleted rows.
-func (dialect) DeadID(c engine.Column, table, id string) string {
+func (dialect) DeadID(c schema.Column, table, id string) string {
 	if !c.Unique || !c.Default || !strings.EqualFold(c.Type, "INTEGER") {
 		return id
 	}
 	return fmt.Sprintf("iif((SELECT count(*) FROM %s AS x WHERE x.%s = t.%s), NULL, t.%s)", table, id, id, id)
 }
 
-// Follow implements engine.Dialect.
+// Follow implements schema.Dialect.
 func (dialect) Follow(first, _, second string) []string {
 	// If first inserted nothing, the last rowid belongs to another row.
-	return []string{first, strings.Replace(second, engine.NewRowID, "last_insert_rowid()", 1) + " WHERE changes() > 0"}
+	return []string{first, strings.Replace(second, schema.NewRowID, "last_insert_rowid()", 1) + " WHERE changes() > 0"}
 }
 
 func (dialect) Literal(text string) string { return literal(text) }
@@ -56,29 +57,29 @@ func literal(text string) string { return "'" + strings.ReplaceAll(text, "'", "'
 
 func (dialect) Placeholder(n int) string { return "?" + strconv.Itoa(n) }
 
-func (dialect) Now(engine.Column) string { return ":now" }
+func (dialect) Now(schema.Column) string { return ":now" }
 
-func (dialect) Later(_ engine.Column, micros string) string { return ":now + " + micros }
+func (dialect) Later(_ schema.Column, micros string) string { return ":now + " + micros }
 
 // Epoch returns the start of 1970 in microseconds.
-func (dialect) Epoch(engine.Column) string { return "0" }
+func (dialect) Epoch(schema.Column) string { return "0" }
 
 // AddHours adds hours to a time.
 func (dialect) AddHours(micros string, hours int) string {
 	return fmt.Sprintf("(%s + %d)", micros, int64(hours)*time.Hour.Microseconds())
 }
 
-func (dialect) Out(r engine.Role, _ engine.Column, ref string) string {
-	if r == engine.RoleRetryAfter || r == engine.RoleCreatedAt || r == engine.RoleExpiresAt {
+func (dialect) Out(r schema.Role, _ schema.Column, ref string) string {
+	if r == schema.RoleRetryAfter || r == schema.RoleCreatedAt || r == schema.RoleExpiresAt {
 		return fmt.Sprintf("coalesce(iif(typeof(%s) = 'text', %s, %[1]s), -9223372036854775808)", ref, textMicros(ref))
 	}
 	return ref
 }
 
-func (dialect) In(_ engine.Role, _ engine.Column, param string) string { return param }
+func (dialect) In(_ schema.Role, _ schema.Column, param string) string { return param }
 
-func (dialect) NextAttempt(_ engine.Column, ref string) string {
-	return fmt.Sprintf("min(max(CAST(coalesce(%s, 1) AS INTEGER), 1), %d) + 1", ref, engine.MaxAttempt-1)
+func (dialect) NextAttempt(_ schema.Column, ref string) string {
+	return fmt.Sprintf("min(max(CAST(coalesce(%s, 1) AS INTEGER), 1), %d) + 1", ref, schema.MaxAttempt-1)
 }
 
 func (dialect) Join(parts []string) string {
@@ -93,12 +94,12 @@ func (dialect) Join(parts []string) string {
 	return strings.Join(all, " || ")
 }
 
-func (dialect) Advance(_ engine.Column, token any, by time.Duration) any {
+func (dialect) Advance(_ schema.Column, token any, by time.Duration) any {
 	at, _ := token.(int64)
 	return at + by.Microseconds()
 }
 
-func (dialect) Body(c engine.Column, body []byte) any {
+func (dialect) Body(c schema.Column, body []byte) any {
 	if textAffinity(c.Type) && utf8.Valid(body) {
 		return string(body)
 	}
@@ -108,7 +109,7 @@ func (dialect) Body(c engine.Column, body []byte) any {
 	return body
 }
 
-func (dialect) TakesID(c engine.Column) bool { return textAffinity(c.Type) }
+func (dialect) TakesID(c schema.Column) bool { return textAffinity(c.Type) }
 
 // textAffinity reports whether a column of the declared type has text affinity.
 func textAffinity(declared string) bool {
@@ -119,9 +120,9 @@ func textAffinity(declared string) bool {
 // integerAffinity reports whether a column of the declared type has integer affinity.
 func integerAffinity(declared string) bool { return strings.Contains(strings.ToUpper(declared), "INT") }
 
-// Narrows implements engine.Dialect. A column converts values to its affinity where it can.
-func (dialect) Narrows(from, to engine.Column) string {
-	numeric := func(c engine.Column) bool { // a column of such a type turns text into numbers
+// Narrows implements schema.Dialect. A column converts values to its affinity where it can.
+func (dialect) Narrows(from, to schema.Column) string {
+	numeric := func(c schema.Column) bool { // a column of such a type turns text into numbers
 		t := strings.ToUpper(c.Type)
 		return integerAffinity(t) || t != "" && !textAffinity(t) && !strings.Contains(t, "BLOB")
 	}
@@ -131,21 +132,21 @@ func (dialect) Narrows(from, to engine.Column) string {
 	return ""
 }
 
-func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
+func (dialect) Unusable(r schema.Role, c schema.Column) (reason, fix string) {
 	switch r {
-	case engine.RoleAttempt, engine.RolePriority, engine.RoleSnoozes:
+	case schema.RoleAttempt, schema.RolePriority, schema.RoleSnoozes:
 		if !integerAffinity(c.Type) {
 			return fmt.Sprintf("is declared as %q, but must be an integer", c.Type), "declare it INTEGER"
 		}
-	case engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleCreatedAt, engine.RoleExpiresAt:
+	case schema.RoleRetryAfter, schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleCreatedAt, schema.RoleExpiresAt:
 		if !integerAffinity(c.Type) {
 			return fmt.Sprintf("is declared as %q, but times are stored as integer microseconds since 1970", c.Type), "declare it INTEGER and convert its values"
 		}
-	case engine.RoleGroup, engine.RoleHeaders, engine.RoleCause:
+	case schema.RoleGroup, schema.RoleHeaders, schema.RoleCause:
 		if integerAffinity(c.Type) {
 			return fmt.Sprintf("is declared as %q, but must store text", c.Type), "declare it TEXT"
 		}
-	case engine.RoleID:
+	case schema.RoleID:
 		if strings.Contains(strings.ToUpper(c.Type), "REAL") || strings.Contains(strings.ToUpper(c.Type), "FLOA") || strings.Contains(strings.ToUpper(c.Type), "DOUB") {
 			return fmt.Sprintf("is declared as %q, which cannot identify rows exactly", c.Type), "use INTEGER, TEXT or BLOB"
 		}
@@ -163,7 +164,7 @@ func (dialect) Refuses(f sqlq.Form) (reason, fix string) {
 	return "", ""
 }
 
-func (dialect) Prepare(ctx context.Context, db engine.Execer, query string, args []any) error {
+func (dialect) Prepare(ctx context.Context, db driver.Execer, query string, args []any) error {
 	rows, err := db.Query(ctx, "EXPLAIN "+query, args...)
 	if err != nil {
 		return err

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file classifies errors by their result codes. See https://www.sqlite.org/rescode.html.
@@ -65,14 +65,14 @@ var failedConstraint = regexp.MustCompile(`(CHECK|UNIQUE|NOT NULL|FOREIGN KEY) c
 // missingObject matches the error of a statement or trigger that refers to a missing object.
 var missingObject = regexp.MustCompile(`no such (table|column|function|module|collation)|has no column`)
 
-// Answer implements engine.Dialect.
-func (dialect) Answer(err error) (engine.Answer, string) {
+// Answer implements schema.Dialect.
+func (dialect) Answer(err error) (schema.Answer, string) {
 	if err == nil || errors.Is(err, driver.ErrBadConn) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
-		return engine.Away, ""
+		return schema.Away, ""
 	}
 	if extendedCode(err) == 0 && strings.Contains(err.Error(), "sql: ") {
 		// The error is from database/sql: the pool or transaction is closed.
-		return engine.Away, ""
+		return schema.Away, ""
 	}
 	reason := fmt.Sprintf("result code %d", extendedCode(err))
 	switch constraint := failedConstraint.FindString(err.Error()); {
@@ -81,22 +81,22 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 	case extendedCode(err) == codeTrigger:
 		reason = fmt.Sprintf("a trigger (%s)", reason)
 	case extendedCode(err) == 0: // not from SQLite
-		return engine.Away, ""
+		return schema.Away, ""
 	}
 	switch code(err) {
 	case codeBusy, codeLocked, codeNoMem, codeReadOnly, codeInterrupt, codeIOErr, codeCorrupt, codeFull, codeCantOpen, codeProtocol, codeSchema, codeNotADB:
-		return engine.Away, "" // no trigger can raise these
+		return schema.Away, "" // no trigger can raise these
 	case codeAuth:
-		return engine.SetUp, reason
+		return schema.SetUp, reason
 	case codeError:
 		if missingObject.MatchString(err.Error()) {
-			return engine.SetUp, reason
+			return schema.SetUp, reason
 		}
 	}
-	return engine.Refused, reason
+	return schema.Refused, reason
 }
 
-// AboutRow implements [engine.RowErrors]. The generic code is what functions in constraints and
+// AboutRow implements [schema.RowErrors]. The generic code is what functions in constraints and
 // triggers fail with, for example on malformed JSON.
 func (dialect) AboutRow(err error) bool {
 	switch code(err) {

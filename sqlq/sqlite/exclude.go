@@ -3,18 +3,18 @@ package sqlite
 import (
 	"fmt"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-var _ engine.Excluder = dialect{}
+var _ schema.Excluder = dialect{}
 
-// ScanWindow implements engine.Excluder.
-func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) string {
+// ScanWindow implements schema.Excluder.
+func (dialect) ScanWindow(l *schema.Layout, w schema.Window, columns string) string {
 	query := func(start string) string {
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT +:limit", columns, l.Ref(), where(start, w.Where(l)), claimOrder(l, "t"))
 	}
-	id := "t." + l.Q(engine.RoleID) + " >= :floor_id"
-	at := "t." + l.Q(engine.RoleRetryAfter)
+	id := "t." + l.Q(schema.RoleID) + " >= :floor_id"
+	at := "t." + l.Q(schema.RoleRetryAfter)
 	switch {
 	case !w.From:
 		return query("")
@@ -25,8 +25,8 @@ func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) str
 	return fmt.Sprintf("SELECT * FROM (%s) UNION ALL SELECT * FROM (%s) LIMIT +:limit", query(at+" = :floor AND "+id), query(at+" > :floor"))
 }
 
-// ClaimListed implements engine.Excluder. IS TRUE keeps the planner from the claim index.
-func (d dialect) ClaimListed(l *engine.Layout) string {
-	id := "t." + l.Q(engine.RoleID)
+// ClaimListed implements schema.Excluder. IS TRUE keeps the planner from the claim index.
+func (d dialect) ClaimListed(l *schema.Layout) string {
+	id := "t." + l.Q(schema.RoleID)
 	return claim(l, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s) IS TRUE", id, l.Ref(), d.Among(l, id), where(l.Mine("t"), due(l, "t"), unleased(l, "t"))))
 }

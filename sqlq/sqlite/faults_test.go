@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // lossy wraps a database so that commits lose their reply, which real SQLite cannot be made to do.
@@ -60,9 +61,9 @@ func (l lossyTx) Commit(ctx context.Context, last, after []engine.Step) error {
 		if err := l.Tx.Commit(ctx, last, after); err != nil {
 			return err
 		}
-		return engine.Unsure(errReplyLost)
+		return driver.Unsure(errReplyLost)
 	case uncommitted:
-		return errors.Join(engine.Unsure(errReplyLost), l.Tx.Rollback(ctx))
+		return errors.Join(driver.Unsure(errReplyLost), l.Tx.Rollback(ctx))
 	default:
 		return l.Tx.Commit(ctx, last, after)
 	}
@@ -251,7 +252,7 @@ func TestLostReply_EventInTxReportsItsResult(t *testing.T) {
 				if took {
 					end = tx.Native.Commit
 				}
-				return errors.Join(engine.Unsure(errReplyLost), end())
+				return errors.Join(driver.Unsure(errReplyLost), end())
 			}
 			return tx, err
 		}, nil)

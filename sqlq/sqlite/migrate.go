@@ -5,7 +5,8 @@ import (
 	"context"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Migrate creates the tables of the sets, and adds the columns and indexes that existing ones lack:
@@ -23,7 +24,7 @@ func (d *DB) Migrate(ctx context.Context, sets ...sqlq.Migrations) error {
 }
 
 // IndexState reports whether the table has an index of that name. A failed build leaves none.
-func (dialect) IndexState(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (exists, valid bool, err error) {
+func (dialect) IndexState(ctx context.Context, ex driver.Execer, t *schema.Table, i *schema.Index) (exists, valid bool, err error) {
 	exists, err = returnsRow(ctx, ex, "SELECT 1 FROM "+quote(cmp.Or(t.Schema, "main"))+".sqlite_master WHERE type = 'index' "+
 		"AND name = ?1 COLLATE NOCASE AND tbl_name = ?2 COLLATE NOCASE", t.Name+"_"+i.Suffix, t.Name)
 	return exists, exists, err

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file keeps migrations away from the application's tables and indexes.
@@ -14,7 +14,7 @@ import (
 //
 // It first takes the write lock, because a transaction that begins with a read cannot wait for other
 // writers later. The pragma takes that lock without needing a table, and releases at most one free page.
-func (dialect) Guard(t *engine.Table, columns []string, message string) string {
+func (dialect) Guard(t *schema.Table, columns []string, message string) string {
 	lock := "PRAGMA incremental_vacuum(1)"
 	if t.Schema != "" {
 		lock = "PRAGMA " + quote(t.Schema) + ".incremental_vacuum(1)"
@@ -24,23 +24,23 @@ func (dialect) Guard(t *engine.Table, columns []string, message string) string {
 }
 
 // CreateGuarded puts the mark into an SQL comment, which the catalog keeps.
-func (d dialect) CreateGuarded(t *engine.Table, create string, columns []string, message string) []string {
+func (d dialect) CreateGuarded(t *schema.Table, create string, columns []string, message string) []string {
 	head := quote(t.Name) + " (\n"
 	return []string{strings.Replace(create, head, head+"    /* "+t.CreationMark()+" */\n", 1), d.Guard(t, columns, message)}
 }
 
 // DropGuarded runs Guard, and drops the table if it exists. It fails if the table lacks its mark, because
 // SQLite cannot skip a statement.
-func (d dialect) DropGuarded(t *engine.Table, columns []string, message string) []string {
+func (d dialect) DropGuarded(t *schema.Table, columns []string, message string) []string {
 	unmarked := fmt.Sprintf("EXISTS (SELECT 1 FROM %s) AND NOT EXISTS (SELECT 1 FROM %s.sqlite_master WHERE name = %s COLLATE NOCASE AND instr(sql, %s))",
 		pragmaTable("table_xinfo", t.Schema, t.Name), quote(cmp.Or(t.Schema, "main")), literal(t.Name), literal(t.CreationMark()))
 	kept := fmt.Sprintf("this migration did not create table %s and keeps it: record the migration as reverted, or drop the table yourself and repeat it", t.Name)
-	return []string{d.Guard(t, columns, message), failIf(unmarked, kept), "DROP TABLE IF EXISTS " + engine.QuotedName(d, t.Schema, t.Name)}
+	return []string{d.Guard(t, columns, message), failIf(unmarked, kept), "DROP TABLE IF EXISTS " + schema.QuotedName(d, t.Schema, t.Name)}
 }
 
 // RemoveOwnIndex drops the index if it exists. It fails if the index belongs to another table, because
 // SQLite cannot skip a statement.
-func (d dialect) RemoveOwnIndex(t *engine.Table, i *engine.Index) []string {
+func (d dialect) RemoveOwnIndex(t *schema.Table, i *schema.Index) []string {
 	name := t.Name + "_" + i.Suffix
 	foreign := fmt.Sprintf("EXISTS (SELECT 1 FROM %s) AND NOT EXISTS (SELECT 1 FROM %s WHERE name = %s COLLATE NOCASE)",
 		pragmaTable("index_info", t.Schema, name), pragmaTable("index_list", t.Schema, t.Name), literal(name))

@@ -11,19 +11,19 @@ import (
 
 var _ schema.ResumableDDL = dialect{}
 
-func database(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }
+func freshDatabase(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }
 
 func TestMigrations(t *testing.T) {
 	t.Parallel()
-	sqltest.Migrations(t, database)
+	sqltest.Migrations(t, freshDatabase)
 }
 
 func TestUpgradeUnderLoad(t *testing.T) {
 	services.Extended(t)
-	sqltest.Upgrade(t, database)
+	sqltest.Upgrade(t, freshDatabase)
 }
 
 func TestDiff(t *testing.T) {
 	t.Parallel()
-	sqltest.Diff(t, database)
+	sqltest.Diff(t, freshDatabase)
 }

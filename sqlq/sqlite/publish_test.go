@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 func TestPublishKeepsTheWholeMessage(t *testing.T) {
@@ -152,7 +153,7 @@ func TestPublish_FailsOnlyRejectedMessages(t *testing.T) {
 type commitRejectingDB struct{ engine.DB }
 
 func (commitRejectingDB) Batch(_ context.Context, steps []engine.Step) error {
-	return &engine.StepError{Index: len(steps), Err: &settle.RefusedError{Reason: "a hook"}}
+	return &driver.StepError{Index: len(steps), Err: &settle.RefusedError{Reason: "a hook"}}
 }
 
 // A rejected commit is not blamed on any one message, so no error is permanent.

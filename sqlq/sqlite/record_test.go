@@ -15,7 +15,7 @@ import (
 
 func TestCompletedRows_NeverRunAgain(t *testing.T) {
 	t.Parallel()
-	sqltest.Completed(t, database, sqlq.Lease{}, sqlq.AdvisoryLock{})
+	sqltest.Completed(t, freshDatabase, sqlq.Lease{}, sqlq.AdvisoryLock{})
 }
 
 func TestJobRecord_KeepsWhatHappened(t *testing.T) {

@@ -7,7 +7,8 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file tells a row that a trigger has stored elsewhere from one that it has discarded.
@@ -17,10 +18,10 @@ var (
 	raiseIgnore = regexp.MustCompile(`(?i)\braise\s*\(\s*ignore\b`)
 )
 
-// rerouteCounter returns the query of [engine.SetRules].ChildInserts. total_changes is cheap, but it
+// rerouteCounter returns the query of [schema.SetRules].ChildInserts. total_changes is cheap, but it
 // includes the writes of every trigger. If another trigger writes before the INSERT, the query counts
 // the rows of the tables that the rerouting triggers name, unless those triggers also change rows.
-func rerouteCounter(ctx context.Context, db engine.Execer, l *engine.Layout) (string, error) {
+func rerouteCounter(ctx context.Context, db driver.Execer, l *schema.Layout) (string, error) {
 	triggers, err := definitionsOf(ctx, db, l, "trigger")
 	if err != nil {
 		return "", err
@@ -49,7 +50,7 @@ func rerouteCounter(ctx context.Context, db engine.Execer, l *engine.Layout) (st
 		var name string
 		err = rows.Scan(&name)
 		if mentions(rerouters, name) {
-			counts = append(counts, "(SELECT count(*) FROM "+engine.QuotedName(dialect{}, l.Schema, name)+")")
+			counts = append(counts, "(SELECT count(*) FROM "+schema.QuotedName(dialect{}, l.Schema, name)+")")
 		}
 	}
 	return "SELECT " + cmp.Or(strings.Join(counts, " + "), "0"), errors.Join(err, rows.Err(), rows.Close())

@@ -7,13 +7,14 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Create puts the payload column last, because SQLite reads a row from its start and a claim needs
 // the short columns. A text payload is stored as text, so that SQL can inspect it, and any other as a
 // blob.
-func (d dialect) Create(t *engine.Table) []string {
+func (d dialect) Create(t *schema.Table) []string {
 	all := []string{t.CreateSQL(d, definitions)}
 	for _, i := range t.Indexes() {
 		all = append(all, createIndex(t, &i))
@@ -26,46 +27,46 @@ func (d dialect) Create(t *engine.Table) []string {
 
 // definitions are the columns of the recommended tables. SQLite cannot add a column with a computed
 // default to existing rows, so created_at has none and the publisher fills it in.
-var definitions = []engine.Definition{
-	{Role: engine.RoleID, As: "INTEGER PRIMARY KEY AUTOINCREMENT"},
-	{Role: engine.RoleGroup, As: "TEXT NOT NULL"},
-	{Role: engine.RoleAttempt, As: "INTEGER NOT NULL DEFAULT 1"},
-	{Role: engine.RolePriority, As: "INTEGER NOT NULL DEFAULT 0"},
-	{Role: engine.RoleSnoozes, As: "INTEGER NOT NULL DEFAULT 0"},
-	{Role: engine.RoleRetryAfter, As: "INTEGER NOT NULL DEFAULT (CAST(unixepoch('subsec') * 1000000 AS INTEGER))"},
-	{Role: engine.RoleLockedUntil, As: "INTEGER"},
-	{Role: engine.RoleProcessedAt, As: "INTEGER"},
-	{Role: engine.RoleCreatedAt, As: "INTEGER"},
-	{Role: engine.RoleExpiresAt, As: "INTEGER"},
-	{Role: engine.RoleKey, As: "TEXT"},
-	{Role: engine.RoleUnique, As: "TEXT"},
-	{Role: engine.RoleHeaders, As: "TEXT"},
-	{Role: engine.RoleCause, As: "TEXT"},
-	{Role: engine.RoleFinalState, As: "TEXT"},
-	{Role: engine.RoleHistory, As: "TEXT"},
-	{Role: engine.RoleResult, As: "TEXT"},
-	{Role: engine.RoleProgress, As: "TEXT"},
-	{Role: engine.RoleSteps, As: "TEXT"},
-	{Role: engine.RoleBatch, As: "TEXT"},
-	{Role: engine.RolePayload, As: "TEXT NOT NULL"},
+var definitions = []schema.Definition{
+	{Role: schema.RoleID, As: "INTEGER PRIMARY KEY AUTOINCREMENT"},
+	{Role: schema.RoleGroup, As: "TEXT NOT NULL"},
+	{Role: schema.RoleAttempt, As: "INTEGER NOT NULL DEFAULT 1"},
+	{Role: schema.RolePriority, As: "INTEGER NOT NULL DEFAULT 0"},
+	{Role: schema.RoleSnoozes, As: "INTEGER NOT NULL DEFAULT 0"},
+	{Role: schema.RoleRetryAfter, As: "INTEGER NOT NULL DEFAULT (CAST(unixepoch('subsec') * 1000000 AS INTEGER))"},
+	{Role: schema.RoleLockedUntil, As: "INTEGER"},
+	{Role: schema.RoleProcessedAt, As: "INTEGER"},
+	{Role: schema.RoleCreatedAt, As: "INTEGER"},
+	{Role: schema.RoleExpiresAt, As: "INTEGER"},
+	{Role: schema.RoleKey, As: "TEXT"},
+	{Role: schema.RoleUnique, As: "TEXT"},
+	{Role: schema.RoleHeaders, As: "TEXT"},
+	{Role: schema.RoleCause, As: "TEXT"},
+	{Role: schema.RoleFinalState, As: "TEXT"},
+	{Role: schema.RoleHistory, As: "TEXT"},
+	{Role: schema.RoleResult, As: "TEXT"},
+	{Role: schema.RoleProgress, As: "TEXT"},
+	{Role: schema.RoleSteps, As: "TEXT"},
+	{Role: schema.RoleBatch, As: "TEXT"},
+	{Role: schema.RolePayload, As: "TEXT NOT NULL"},
 }
 
 // createIndex returns the statement that creates an index in the schema of its table.
-func createIndex(t *engine.Table, i *engine.Index) string {
-	return i.SQL(indexName(t, i), quote(t.Name), func(r engine.Role) string { return quoteIndexColumn(t.ColumnName(r)) })
+func createIndex(t *schema.Table, i *schema.Index) string {
+	return i.SQL(indexName(t, i), quote(t.Name), func(r schema.Role) string { return quoteIndexColumn(t.ColumnName(r)) })
 }
 
-func indexName(t *engine.Table, i *engine.Index) string {
-	return engine.QuotedName(dialect{}, t.Schema, t.Name+"_"+i.Suffix)
+func indexName(t *schema.Table, i *schema.Index) string {
+	return schema.QuotedName(dialect{}, t.Schema, t.Name+"_"+i.Suffix)
 }
 
 // quoteIndexColumn quotes a column name for CREATE INDEX. In double quotes, SQLite would read an
 // unknown column as a string literal and index that.
 func quoteIndexColumn(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
-// Home implements engine.Dialect. Naming the main database keeps statements from a temporary table
+// Home implements schema.Dialect. Naming the main database keeps statements from a temporary table
 // of the same name.
-func (dialect) Home(ctx context.Context, db engine.Execer, table string) (string, error) {
+func (dialect) Home(ctx context.Context, db driver.Execer, table string) (string, error) {
 	there, err := returnsRow(ctx, db, "SELECT 1 FROM main.sqlite_master WHERE type IN ('table', 'view') AND name = ?1 COLLATE NOCASE", table)
 	if !there {
 		return "", err
@@ -74,21 +75,21 @@ func (dialect) Home(ctx context.Context, db engine.Execer, table string) (string
 }
 
 // IndexNameTaken reports whether something other than an index of t has the name of i.
-func (dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (bool, error) {
+func (dialect) IndexNameTaken(ctx context.Context, ex driver.Execer, t *schema.Table, i *schema.Index) (bool, error) {
 	return returnsRow(ctx, ex, "SELECT 1 FROM "+quote(cmp.Or(t.Schema, "main"))+".sqlite_master WHERE type <> 'trigger' "+
 		"AND name = ?1 COLLATE NOCASE AND tbl_name <> ?2 COLLATE NOCASE", t.Name+"_"+i.Suffix, t.Name)
 }
 
 // CreateIndex returns the statement of Create for one index.
-func (dialect) CreateIndex(t *engine.Table, i *engine.Index) string { return createIndex(t, i) }
+func (dialect) CreateIndex(t *schema.Table, i *schema.Index) string { return createIndex(t, i) }
 
 // Header returns the text of a header.
-func (dialect) Header(_ engine.Column, ref, name string) string {
+func (dialect) Header(_ schema.Column, ref, name string) string {
 	return fmt.Sprintf("CASE WHEN json_valid(CAST(%s AS TEXT)) THEN json_extract(CAST(%[1]s AS TEXT), %s) END", ref, literal(`$."`+name+`"`))
 }
 
 // returnsRow reports whether a query returns a row.
-func returnsRow(ctx context.Context, ex engine.Execer, query string, args ...any) (bool, error) {
+func returnsRow(ctx context.Context, ex driver.Execer, query string, args ...any) (bool, error) {
 	rows, err := ex.Query(ctx, query, args...)
 	if err != nil {
 		return false, err
@@ -97,11 +98,11 @@ func returnsRow(ctx context.Context, ex engine.Execer, query string, args ...any
 	return found, errors.Join(rows.Err(), rows.Close())
 }
 
-// Found implements engine.Dialect.
-func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table string) ([]engine.Column, error) {
+// Found implements schema.Dialect.
+func (d dialect) Found(ctx context.Context, db driver.Execer, schemaName, table string) ([]schema.Column, error) {
 	var in any
-	if schema != "" {
-		in = schema
+	if schemaName != "" {
+		in = schemaName
 	}
 	unique, err := d.uniqueColumns(ctx, db, in, table)
 	if err != nil {
@@ -111,11 +112,11 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 	if err != nil {
 		return nil, err
 	}
-	var all []engine.Column
+	var all []schema.Column
 	keys := 0
 	key := -1
 	for rows.Next() {
-		var c engine.Column
+		var c schema.Column
 		var pk, hidden int
 		if err := rows.Scan(&c.Name, &c.Type, &c.NotNull, &c.Default, &pk, &hidden); err != nil {
 			_ = rows.Close()
@@ -146,20 +147,20 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 
 // kindOf guesses the kind of a column from its declared type. SQLite can store any value in any
 // column.
-func kindOf(declared string) engine.Kind {
+func kindOf(declared string) schema.Kind {
 	switch t := strings.ToLower(declared); {
 	case strings.Contains(t, "int"):
-		return engine.KindInteger
+		return schema.KindInteger
 	case strings.Contains(t, "blob"), strings.Contains(t, "binary"):
-		return engine.KindBytes
+		return schema.KindBytes
 	case t == "uuid":
-		return engine.KindUUID
+		return schema.KindUUID
 	}
-	return engine.KindOther
+	return schema.KindOther
 }
 
 // uniqueColumns returns the columns that have a single-column unique index.
-func (dialect) uniqueColumns(ctx context.Context, db engine.Execer, schema any, table string) (map[string]bool, error) {
+func (dialect) uniqueColumns(ctx context.Context, db driver.Execer, schema any, table string) (map[string]bool, error) {
 	rows, err := db.Query(ctx, `SELECT min(c.name) FROM pragma_index_list(?1, ?2) AS i JOIN pragma_index_info(i.name, ?2) AS c
 		WHERE i."unique" AND NOT i.partial GROUP BY i.name HAVING count(*) = 1`, table, schema)
 	if err != nil {

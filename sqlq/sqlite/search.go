@@ -7,30 +7,31 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/internal/keylookup"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file implements schema.Searcher.
 
 // MayEqual lists each storage class that is read as the value. It excludes other declared types, such as
 // DATE, because drivers convert their values.
-func (dialect) MayEqual(c engine.Column, ref, param, _ string) string {
+func (dialect) MayEqual(c schema.Column, ref, param, _ string) string {
 	switch {
 	case textAffinity(c.Type):
 		return fmt.Sprintf("%s IN (%s, CAST(%[2]s AS BLOB))", ref, param)
-	case c.Type == "", c.Kind != engine.KindOther:
+	case c.Type == "", c.Kind != schema.KindOther:
 		return fmt.Sprintf("%s IN (%s, CAST(%[2]s AS BLOB), CAST(%[2]s AS NUMERIC))", ref, param)
 	}
 	return ""
 }
 
 // MayHaveHeader searches the text, which need not be valid JSON.
-func (dialect) MayHaveHeader(_ engine.Column, ref, _, param string) string {
+func (dialect) MayHaveHeader(_ schema.Column, ref, _, param string) string {
 	return fmt.Sprintf("(instr(%s, %s) > 0 OR instr(%[1]s, char(92)) > 0)", ref, param)
 }
 
 // SearchedPayload is NULL in a UTF-16 database, where functions would misread a blob.
-func (dialect) SearchedPayload(_ engine.Column, ref string) string {
+func (dialect) SearchedPayload(_ schema.Column, ref string) string {
 	return "CASE WHEN octet_length('a') = 1 THEN " + ref + " END"
 }
 
@@ -40,30 +41,30 @@ func (dialect) Contains(text, param string) string {
 }
 
 // WalkedCompleted needs no hint.
-func (dialect) WalkedCompleted(l *engine.Layout) string { return l.Ref() + " AS t" }
+func (dialect) WalkedCompleted(l *schema.Layout) string { return l.Ref() + " AS t" }
 
 // KeyLookups asks the planner, because the catalog does not show whether an index has the collation of its
 // column, or what a partial index omits.
-func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found keylookup.Indexes, err error) {
-	if l.Has(engine.RoleKey) {
+func (dialect) KeyLookups(ctx context.Context, ex driver.Execer, l *schema.Layout) (found keylookup.Indexes, err error) {
+	if l.Has(schema.RoleKey) {
 		found.ByKey, err = indexedBy(ctx, ex, l, l.Key)
 	}
-	if err != nil || !l.Has(engine.RoleUnique) {
+	if err != nil || !l.Has(schema.RoleUnique) {
 		return found, err
 	}
 	found.ByUnique, err = indexedBy(ctx, ex, l, l.Unique)
-	if err != nil || found.ByUnique != "" || !l.Has(engine.RoleGroup) {
+	if err != nil || found.ByUnique != "" || !l.Has(schema.RoleGroup) {
 		return found, err
 	}
 	found.ByUnique, err = indexedBy(ctx, ex, l, l.Group, l.Unique)
 	if found.ByUnique != "" {
-		found.AnyGroup = fmt.Sprintf("t.%s IN (%s)", l.Q(engine.RoleGroup), keylookup.GroupsWithUniqueKeys(found.ByUnique, l.Q(engine.RoleGroup), l.Q(engine.RoleUnique)))
+		found.AnyGroup = fmt.Sprintf("t.%s IN (%s)", l.Q(schema.RoleGroup), keylookup.GroupsWithUniqueKeys(found.ByUnique, l.Q(schema.RoleGroup), l.Q(schema.RoleUnique)))
 	}
 	return found, err
 }
 
 // indexedBy returns a FROM clause that names an index which begins with the columns, or "" if there is none.
-func indexedBy(ctx context.Context, ex engine.Execer, l *engine.Layout, columns ...string) (table string, err error) {
+func indexedBy(ctx context.Context, ex driver.Execer, l *schema.Layout, columns ...string) (table string, err error) {
 	var conditions, planned []string
 	for _, name := range columns {
 		conditions = append(conditions, "t."+quote(name)+" = ''")
@@ -85,7 +86,7 @@ func indexedBy(ctx context.Context, ex engine.Execer, l *engine.Layout, columns 
 }
 
 // CreateKeyLookup omits the rows without a key.
-func (dialect) CreateKeyLookup(l *engine.Layout) string {
-	name := indexName(&l.Table, &engine.Index{Suffix: keylookup.Suffix})
-	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) WHERE %[3]s IS NOT NULL", name, quote(l.Name), l.Q(engine.RoleKey))
+func (dialect) CreateKeyLookup(l *schema.Layout) string {
+	name := indexName(&l.Table, &schema.Index{Suffix: keylookup.Suffix})
+	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) WHERE %[3]s IS NOT NULL", name, quote(l.Name), l.Q(schema.RoleKey))
 }

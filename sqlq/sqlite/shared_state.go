@@ -10,20 +10,21 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // files holds the shared state of each database that this process has opened, by SQLite's full path.
 // An entry is small and stays for the life of the process.
 var files = struct {
 	mu     sync.Mutex // guards byPath
-	byPath map[string]*engine.Shared
-}{byPath: make(map[string]*engine.Shared)}
+	byPath map[string]*database.Shared
+}{byPath: make(map[string]*database.Shared)}
 
 // share returns the state that all DBs of this file share in this process. db must retry when the
 // database is busy: if two connections switch a new file to WAL mode concurrently, SQLite fails one
 // of them without waiting.
-func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
+func (d *DB) share(ctx context.Context, db driver.DB) (*database.Shared, error) {
 	d.mu.Lock()
 	known := d.shared
 	d.mu.Unlock()
@@ -41,7 +42,7 @@ func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 	shared := files.byPath[path]
 	if shared == nil {
 		x := &tableLocks{held: make(map[string]*tableLock)}
-		shared = &engine.Shared{Gate: engine.NewGate(), Exclude: x.acquire}
+		shared = &database.Shared{Gate: driver.NewGate(), Exclude: x.acquire}
 		files.byPath[path] = shared
 	}
 	files.mu.Unlock()
@@ -52,7 +53,7 @@ func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 }
 
 // fileOf returns the full path of a schema's file, or "" if it is in memory.
-func fileOf(ctx context.Context, db engine.DB, schema string) (path string, err error) {
+func fileOf(ctx context.Context, db driver.DB, schema string) (path string, err error) {
 	rows, err := db.Query(ctx, "SELECT file FROM pragma_database_list WHERE lower(name) = ?1", schema)
 	if err != nil {
 		return "", err
@@ -82,7 +83,7 @@ var errLocked = errors.New("locked by another process")
 
 // acquire locks a table, given by its canonical name, and returns a function that releases it. The
 // lock file is next to the table's file, which may be an attached database.
-func (x *tableLocks) acquire(ctx context.Context, db engine.DB, schema, table string) (func() error, error) {
+func (x *tableLocks) acquire(ctx context.Context, db driver.DB, schema, table string) (func() error, error) {
 	path, err := fileOf(ctx, db, schema)
 	if err != nil {
 		return nil, err
@@ -121,9 +122,9 @@ func (x *tableLocks) release(name string, h *tableLock) error {
 
 // durable makes the commits of a wrapped pool wait for the disk. Each of its connections has
 // synchronous=FULL until it is closed.
-type durable struct{ engine.DB }
+type durable struct{ driver.DB }
 
-func (d durable) Conn(ctx context.Context) (engine.Conn, error) {
+func (d durable) Conn(ctx context.Context) (driver.Conn, error) {
 	conn, err := d.DB.Conn(ctx)
 	if err != nil {
 		return nil, err
@@ -141,7 +142,7 @@ func (d durable) Conn(ctx context.Context) (engine.Conn, error) {
 }
 
 type durableConn struct {
-	engine.Conn
+	driver.Conn
 	was string // the synchronous value to restore; empty if unchanged
 }
 

@@ -70,6 +70,9 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // Options configures a [DB]. Zero values select the defaults.
@@ -114,7 +117,7 @@ type DB struct {
 	db    engine.Database
 
 	mu     sync.Mutex // guards shared
-	shared *engine.Shared
+	shared *database.Shared
 }
 
 // Open returns a DB for the file at path, which is created on first use. Errors about the file are
@@ -210,11 +213,11 @@ func (o Options) check(source string) (Options, error) {
 }
 
 // adapt returns the engine's view of a pool.
-func (d *DB) adapt(pool *sql.DB, o Options) engine.DB {
+func (d *DB) adapt(pool *sql.DB, o Options) driver.DB {
 	explain := dialect{path: d.path}.explainTempFile
-	db := &engine.SQL{Pool: pool, BeginWith: "BEGIN IMMEDIATE", Busy: busy, Patience: o.BusyTimeout, WrapError: explain}
+	db := &driver.SQL{Pool: pool, BeginWith: "BEGIN IMMEDIATE", Busy: busy, Patience: o.BusyTimeout, WrapError: explain}
 	if _, ok := pool.Driver().(*modernc.Driver); ok { // Wrap also accepts other drivers
-		db.WrapRows = func(rows *sql.Rows) engine.Rows { return nilBlobRows{rows} }
+		db.WrapRows = func(rows *sql.Rows) driver.Rows { return nilBlobRows{rows} }
 	}
 	return db
 }
@@ -224,7 +227,7 @@ func (d *DB) setUp(o Options, own, durable *sql.DB) {
 	d.db = engine.Database{
 		Dialect: dialect{path: d.path}, DB: d.adapt(own, o), Durable: d.adapt(durable, o),
 		OneWriter: true, Poll: o.Poll, Middleware: o.Middleware, SessionsVary: o.IsolateCallers, Logger: o.Logger,
-		Shared: func(ctx context.Context) (*engine.Shared, error) { return d.share(ctx, users) },
+		Shared: func(ctx context.Context) (*database.Shared, error) { return d.share(ctx, users) },
 	}
 }
 
@@ -343,7 +346,7 @@ func (d *DB) HandlerRoom() *engine.Room { return nil }
 // this process until it ends, and its commit waits for the disk. It is for packages built on sqlq,
 // such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	return engine.LendOne(ctx, &d.db, d.beginDurable, first...)
+	return consume.LendOne(ctx, &d.db, d.beginDurable, first...)
 }
 
 // beginDurable is like begin, but its connection has synchronous=FULL until the transaction ends.

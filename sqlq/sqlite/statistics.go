@@ -6,7 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file refreshes statistics that describe a nearly empty table. If ANALYZE or PRAGMA optimize
@@ -18,9 +19,9 @@ const (
 	analysisLimit = 1000 // rows that ANALYZE reads per index, while all writers wait
 )
 
-// Analyze implements engine.Dialect.
-func (d dialect) Analyze(ctx context.Context, l *engine.Layout, run engine.Run) error {
-	return run(ctx, func(ex engine.Execer) error {
+// Analyze implements schema.Dialect.
+func (d dialect) Analyze(ctx context.Context, l *schema.Layout, run driver.Run) error {
+	return run(ctx, func(ex driver.Execer) error {
 		ctx := context.WithoutCancel(ctx) // an interrupt would roll back other work in the transaction
 		if misled, err := d.hasStaleStatistics(ctx, ex, l); err != nil || !misled {
 			return err
@@ -32,8 +33,8 @@ func (d dialect) Analyze(ctx context.Context, l *engine.Layout, run engine.Run) 
 		if err != nil {
 			return err
 		}
-		view := engine.QuotedName(d, l.Schema, "settle_analyzed")
-		err = ex.Batch(ctx, []engine.Step{
+		view := schema.QuotedName(d, l.Schema, "settle_analyzed")
+		err = ex.Batch(ctx, []driver.Step{
 			{SQL: fmt.Sprint("PRAGMA analysis_limit = ", analysisLimit)},
 			{SQL: "ANALYZE " + l.Ref()},
 			// Other connections reload statistics only after a schema change.
@@ -47,9 +48,9 @@ func (d dialect) Analyze(ctx context.Context, l *engine.Layout, run engine.Run) 
 
 // hasStaleStatistics reports whether SQLite scans the table for a list of ids, although it uses an
 // index for one id. Each connection caches its statistics, so only its plans can show that.
-func (d dialect) hasStaleStatistics(ctx context.Context, ex engine.Execer, l *engine.Layout) (bool, error) {
+func (d dialect) hasStaleStatistics(ctx context.Context, ex driver.Execer, l *schema.Layout) (bool, error) {
 	// A prepared EXPLAIN keeps returning its old plan, so the text includes the schema version.
-	version, err := queryString(ctx, ex, "PRAGMA "+engine.QuotedName(d, l.Schema, "schema_version"))
+	version, err := queryString(ctx, ex, "PRAGMA "+schema.QuotedName(d, l.Schema, "schema_version"))
 	if err != nil {
 		return false, err
 	}
@@ -60,6 +61,6 @@ func (d dialect) hasStaleStatistics(ctx context.Context, ex engine.Execer, l *en
 	if all, err := readsAll(l.Among("t")); err != nil || !all {
 		return false, err
 	}
-	always, err := readsAll("t." + l.Q(engine.RoleID) + " = :id")
+	always, err := readsAll("t." + l.Q(schema.RoleID) + " = :id")
 	return !always, err
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lets queues run without a writable temporary directory. By default, SQLite needs a
@@ -22,12 +22,12 @@ const (
 
 // withDDLPool is a pool that leaves DDL to another one.
 type withDDLPool struct {
-	engine.DB
-	ddl engine.DB
+	driver.DB
+	ddl driver.DB
 }
 
 // DDLPool returns the pool for migrations.
-func (p withDDLPool) DDLPool() engine.DB { return p.ddl }
+func (p withDDLPool) DDLPool() driver.DB { return p.ddl }
 
 // explainTempFile adds the fix to the error of a statement that could not create a temporary file. It
 // returns other errors unchanged.

@@ -21,7 +21,8 @@ func depthWithManyPriorities(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.Priority = "priority"
 	table.CreatedAt = ""
-	for _, text := range db.Dialect.Create(&engine.Table{Table: table}) {
+	q := engine.NewQueue(db, table)
+	for text := range strings.SplitSeq(strings.TrimSuffix(q.Schema(), ";\n"), ";\n\n") {
 		lines := strings.Split(text, "\n")
 		for i, line := range lines {
 			if strings.Contains(line, table.Priority) || strings.Contains(line, table.RetryAfter) {
@@ -30,7 +31,6 @@ func depthWithManyPriorities(t *testing.T, db *engine.Database) {
 		}
 		Exec(t, db, strings.Join(lines, "\n"))
 	}
-	q := engine.NewQueue(db, table)
 	var msgs []settle.Message
 	for level := range levels + 1 {
 		msgs = append(msgs, settle.Message{Priority: level}, settle.Message{Priority: level, Key: "always"}, settle.Message{Priority: level, Delay: time.Hour})

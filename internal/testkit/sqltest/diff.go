@@ -37,8 +37,9 @@ func Diff(t *testing.T, fresh func(testing.TB) *engine.Database, narrow ...strin
 	t.Run("an index of the user's own that does as well", func(t *testing.T) {
 		db := fresh(t)
 		q := Create(t, db, jobs)
-		table := engine.Table{Table: jobs}
-		Exec(t, db, db.Dialect.DropIndex(&table, table.KeyIndex()))
+		l, err := db.Layout(t.Context(), db.DB, jobs, "")
+		require.NoError(t, err)
+		Exec(t, db, db.Dialect.DropIndex(&l.Table, l.KeyIndex()))
 		require.Len(t, DiffStatements(t, q), 1)
 		Exec(t, db, "CREATE UNIQUE INDEX mine ON jobs (unique_key, queue)")
 		assert.Empty(t, DiffStatements(t, q))

@@ -4,7 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"database/sql"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"errors"
 	"flag"
 	"fmt"
@@ -26,6 +26,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -40,10 +42,10 @@ func describe(db *engine.Database, err error) string {
 	holds["permanent"] = settle.IsPermanent(db.PublishError(err))
 	holds["rejects-row"] = db.Refuses(err)
 	holds["unavailable"] = db.Unavailable(err)
-	holds["uncertain"] = engine.IsUnsure(err)
+	holds["uncertain"] = driver.IsUnsure(err)
 	holds["undone"] = database.Classify(db, err).Undone()
 	maps.DeleteFunc(holds, func(_ string, value bool) bool { return !value })
-	kinds := map[engine.Answer]string{engine.Away: "Away", engine.Refused: "Refused", engine.SetUp: "SetUp"}
+	kinds := map[schema.Answer]string{schema.Away: "Away", schema.Refused: "Refused", schema.SetUp: "SetUp"}
 	return fmt.Sprintf("%s %v %q", kinds[kind], slices.Sorted(maps.Keys(holds)), reason)
 }
 
@@ -52,14 +54,14 @@ func describe(db *engine.Database, err error) string {
 func checkClasses(t *testing.T, file string, db *engine.Database, errs map[string]error) {
 	maps.Copy(errs, map[string]error{
 		"application":        errors.New("no tenant"),
-		"bad connection":     driver.ErrBadConn,
+		"bad connection":     sqldriver.ErrBadConn,
 		"cancelled":          context.Canceled,
 		"certificate":        x509.UnknownAuthorityError{},
 		"connection refused": &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED},
 		"deadline":           context.DeadlineExceeded,
 		"EOF":                io.ErrUnexpectedEOF,
-		"ErrForeign":         engine.ErrForeign,
-		"ErrWaited":          fmt.Errorf("%w: %w", engine.ErrWaited, context.DeadlineExceeded),
+		"ErrForeign":         database.ErrForeign,
+		"ErrWaited":          fmt.Errorf("%w: %w", database.ErrWaited, context.DeadlineExceeded),
 		"RefusedError":       &settle.RefusedError{Reason: "a trigger", Err: errors.New("no row")},
 		"transaction done":   sql.ErrTxDone,
 	})
@@ -69,7 +71,7 @@ func checkClasses(t *testing.T, file string, db *engine.Database, errs map[strin
 		err := errs[name]
 		assert.Equal(t, describe(db, err), describe(db, fmt.Errorf("claiming: %w", err)), "%s, wrapped", name)
 		fmt.Fprintf(&table, "%-24s %s\n", name, describe(db, err))
-		fmt.Fprintf(&table, "%-24s %s\n", "  uncertain commit", describe(db, engine.Unsure(err)))
+		fmt.Fprintf(&table, "%-24s %s\n", "  uncertain commit", describe(db, driver.Unsure(err)))
 		fmt.Fprintf(&table, "%-24s %s\n", "  aborted transaction", describe(db, database.TxAborted(err)))
 	}
 	path := filepath.Join("testdata", file)

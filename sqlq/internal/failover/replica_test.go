@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -169,7 +170,7 @@ func (d splitDB) Batch(ctx context.Context, steps []engine.Step) error {
 		return d.DB.Batch(ctx, steps)
 	}
 	defer d.mu.Unlock()
-	return engine.Sequence(context.WithoutCancel(ctx), snapshot, steps)
+	return driver.Sequence(context.WithoutCancel(ctx), snapshot, steps)
 }
 
 func (d splitDB) Conn(ctx context.Context) (engine.Conn, error) {
@@ -188,7 +189,7 @@ type losingConn struct {
 func (c losingConn) Transact(ctx context.Context, steps, after []engine.Step) error {
 	if c.r.loseCommit.Swap(false) {
 		c.Kill()
-		return engine.Unsure(io.ErrUnexpectedEOF)
+		return driver.Unsure(io.ErrUnexpectedEOF)
 	}
 	return c.Conn.Transact(ctx, steps, after)
 }
@@ -209,7 +210,7 @@ type losingTx struct {
 func (tx losingTx) Commit(ctx context.Context, last, after []engine.Step) error {
 	err := tx.Tx.Commit(ctx, last, after)
 	if err == nil && tx.r.loseReply.Swap(false) {
-		return engine.Unsure(io.ErrUnexpectedEOF)
+		return driver.Unsure(io.ErrUnexpectedEOF)
 	}
 	return err
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -124,7 +124,7 @@ func TestSlowRow_SettlesAmongFastRows(t *testing.T) {
 			return
 		}
 		require.False(t, settle.IsRefused(err), "a timeout parked the row: %v", err)
-		require.NotErrorIs(t, err, engine.ErrForeign, "no other session has a lock")
+		require.NotErrorIs(t, err, database.ErrForeign, "no other session has a lock")
 		sqltest.Publish(t, q, "fast")
 		sqltest.Drain(t, c, 1)
 	}

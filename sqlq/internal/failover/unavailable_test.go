@@ -2,7 +2,7 @@ package failover
 
 import (
 	"context"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
 	"io"
@@ -22,6 +22,7 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -74,8 +75,8 @@ func TestWait_RetriesOnlyTheOutagesOfAWrapper(t *testing.T) {
 			assert.ErrorIs(t, waitAfter(t, c, func(context.Context) error { return own }), own)
 		}
 		for _, cause := range []error{
-			reset, errors.New(reset.Error()), io.EOF, driver.ErrBadConn, os.ErrDeadlineExceeded, context.DeadlineExceeded,
-			&net.DNSError{IsNotFound: true}, engine.Unsure(errors.New("no reply")),
+			reset, errors.New(reset.Error()), io.EOF, sqldriver.ErrBadConn, os.ErrDeadlineExceeded, context.DeadlineExceeded,
+			&net.DNSError{IsNotFound: true}, driver.Unsure(errors.New("no reply")),
 		} {
 			assert.NoError(t, waitAfter(t, c, func(context.Context) error { return fmt.Errorf("wrapper: %w", cause) }))
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -256,8 +257,8 @@ func (s *clockSite) rows(from string) int {
 // ageJobs makes all jobs two hours overdue.
 func (s *clockSite) ageJobs() {
 	db := s.db.Database()
-	update := "UPDATE jobs SET retry_after = " + db.Dialect.Later(engine.Column{Digits: 6}, ":ago")
-	text, args, err := engine.Bind(db.Dialect, update, map[string]any{"ago": -2 * time.Hour.Microseconds(), "now": time.Now().UnixMicro()})
+	update := "UPDATE jobs SET retry_after = " + db.Dialect.Later(schema.Column{Digits: 6}, ":ago")
+	text, args, err := schema.Bind(db.Dialect, update, map[string]any{"ago": -2 * time.Hour.Microseconds(), "now": time.Now().UnixMicro()})
 	require.NoError(s.t, err)
 	sqltest.Exec(s.t, db, text, args...)
 }
