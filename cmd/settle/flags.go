@@ -27,7 +27,11 @@ func (s *shell) parseShared(ctx context.Context, cmd *cli.Command) (_ context.Co
 	s.json = cmd.Bool("json")
 	s.confirmation = confirmation{verb: cmd.Name, yes: cmd.Bool("yes"), dryRun: cmd.Bool("dry-run")}
 	names := []string{s.scope.schema, s.scope.prefix, s.table, s.control, s.subscription, cmd.String("from"), cmd.String("to"), cmd.String("dead")}
-	if err := misplacedURL(slices.Concat(names, cmd.StringSlice("queue"), cmd.Args().Slice())...); err != nil {
+	// The name of a stored schedule is an application's data, such as user=42. Only the store judges it.
+	if cmd.NArg() > 1 || !slices.Contains(cmd.Path(), "stored-schedules") {
+		names = append(names, cmd.Args().Slice()...)
+	}
+	if err := misplacedURL(append(names, cmd.StringSlice("queue")...)...); err != nil {
 		return ctx, err
 	}
 	if err := s.scope.check(); err != nil {

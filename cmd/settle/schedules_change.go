@@ -41,8 +41,7 @@ func entryChangeOf(cmd *cli.Command) (_ *entryChange, name string, err error) {
 	case 0:
 		return nil, "", nil
 	case 1:
-		name = cmd.String(changes[0].flag)
-		return &changes[0], name, misplacedURL(name)
+		return &changes[0], cmd.String(changes[0].flag), nil
 	}
 	return nil, "", usageErrorf("-%s cannot be combined with -%s", changes[0].flag, changes[1].flag)
 }
