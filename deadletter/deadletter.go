@@ -156,6 +156,9 @@ type Filter struct {
 	// Argument is PATH=VALUE, such as Order=10444 or Items[0].SKU=A-7. It selects a body that is JSON and
 	// has the value at the path. Whole bodies are read, as for Text.
 	Argument string
+	// Schedule selects the jobs of the scheduler's entry with this name, ignoring case. StoredSchedule
+	// selects those of the stored schedule with exactly this name. In a table, both require a Headers column.
+	Schedule, StoredSchedule string
 	// Only, if set, is called for each dead letter that matches the other fields, and selects it by
 	// returning true.
 	Only func(*Letter) bool
@@ -186,6 +189,7 @@ func (f *Filter) Match(l *Letter) bool {
 		(f.Type == "" || f.Type == l.Message.Type) &&
 		(f.Key == "" || f.Key == l.Message.Key) &&
 		(f.ID == "" || f.ID == l.ID || f.ID == l.Message.ID) &&
+		search.OfSchedule(&l.Message, f.Schedule, f.StoredSchedule) &&
 		(f.Text == "" || search.New(f.Text).InMessage(&l.Message, l.Cause)) &&
 		(f.Argument == "" || search.HasArgument(l.Message.Body, f.Argument)) &&
 		(f.Only == nil || f.Only(l))
@@ -196,7 +200,7 @@ func (f *Filter) readsBody() bool { return f.Text != "" || f.Argument != "" }
 
 // check returns an error if a field is too long, or Argument is invalid.
 func (f *Filter) check(q Queue) error {
-	if err := search.CheckLength(f.Cause, f.From, f.Type, f.Key, f.ID, f.Text, f.Argument); err != nil {
+	if err := search.CheckLength(f.Cause, f.From, f.Type, f.Key, f.ID, f.Text, f.Argument, f.Schedule, f.StoredSchedule); err != nil {
 		return fmt.Errorf("%s: %w", q.Name(), err)
 	}
 	if _, err := search.ParseArgument(f.Argument); err != nil {

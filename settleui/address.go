@@ -3,6 +3,7 @@ package settleui
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/url"
 	"strings"
 
@@ -33,6 +34,7 @@ type address struct {
 	Type, Key, ID, Text string // the filters of a list
 	Argument            string // a filter of a list, as in sqlq.JobFilter
 	Cause               string // a filter of a list: the ID of a cause
+	Schedule, Stored    string // filters of a list: the name of an entry in code, or of a stored schedule
 	Queues              string // with the Source of a whole table: a pattern of queues
 	Since, Until        string // with the Source of a whole table: times in UTC, as inputTime
 	Due                 bool   // with State retrying: also the failed jobs that are due, whose state is ready
@@ -82,6 +84,8 @@ func (a *address) parameters() []parameter {
 		{"text", &a.Text, nil},
 		{"argument", &a.Argument, nil},
 		{"cause", &a.Cause, nil},
+		{"schedule", &a.Schedule, nil},
+		{"stored-schedule", &a.Stored, nil},
 		{"queues", &a.Queues, nil},
 		{"since", &a.Since, nil},
 		{"until", &a.Until, nil},
@@ -100,7 +104,23 @@ func (a *address) parameters() []parameter {
 	}
 }
 
+// scheduleGuard is the first value of the parameter cause in an address that filters by schedule. A replica of
+// an earlier release would ignore that filter and select all jobs, but it rejects this cause.
+const scheduleGuard = "this-filter-needs-a-newer-release"
+
+// Guard returns scheduleGuard if the address needs it.
+func (a address) Guard() string {
+	if a.Schedule+a.Stored == "" {
+		return ""
+	}
+	return scheduleGuard
+}
+
 func readAddress(q url.Values) address {
+	if q.Get("cause") == scheduleGuard {
+		q = maps.Clone(q)
+		q["cause"] = q["cause"][1:]
+	}
 	a := address{Picks: q["pick"]}
 	for _, p := range a.parameters() {
 		if p.value != nil {
@@ -124,7 +144,7 @@ func readAddress(q url.Values) address {
 
 // checkFilters rejects a filter that is not well-formed.
 func (a address) checkFilters() error {
-	if err := search.CheckLength(a.Type, a.Key, a.ID, a.Text, a.Argument, a.Queues); err != nil {
+	if err := search.CheckLength(a.Type, a.Key, a.ID, a.Text, a.Argument, a.Queues, a.Schedule, a.Stored); err != nil {
 		return inputError{err}
 	}
 	if a.Cause != "" && !reason.IsID(a.Cause) {
@@ -138,13 +158,16 @@ func (a address) checkFilters() error {
 
 func (a address) String() string {
 	q := url.Values{"pick": a.Picks}
+	if guard := a.Guard(); guard != "" {
+		q.Set("cause", guard)
+	}
 	for _, p := range a.parameters() {
 		value := ""
 		if p.value != nil {
 			value = *p.value
 		}
 		if value != "" || p.given != nil && *p.given {
-			q.Set(p.name, value)
+			q.Add(p.name, value)
 		}
 	}
 	return "?" + q.Encode()
@@ -154,7 +177,7 @@ func (a address) String() string {
 func (a address) list() address {
 	return address{
 		Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument, Cause: a.Cause,
-		Queues: a.Queues, Due: a.Due, Final: a.Final, Since: a.Since, Until: a.Until,
+		Queues: a.Queues, Due: a.Due, Final: a.Final, Since: a.Since, Until: a.Until, Schedule: a.Schedule, Stored: a.Stored,
 	}
 }
 
@@ -199,6 +222,8 @@ func (a address) filters() (set []figure) {
 		{"ID", a.ID},
 		{"Argument", a.Argument},
 		{causeIDName, a.Cause},
+		{"Schedule", a.Schedule},
+		{"Stored schedule", a.Stored},
 		{"Queues", a.Queues},
 		{"Final state", a.Final},
 		{"From (UTC)", strings.Replace(a.Since, "T", " ", 1)},
@@ -214,7 +239,7 @@ func (a address) filters() (set []figure) {
 func (a address) jobFilter() sqlq.JobFilter {
 	f := sqlq.JobFilter{
 		State: sqlq.JobState(a.State), Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument, CauseID: a.Cause,
-		Final: sqlq.FinalState(a.Final),
+		Final: sqlq.FinalState(a.Final), Schedule: a.Schedule, StoredSchedule: a.Stored,
 	}
 	if a.Due {
 		f.State = sqlq.JobWaiting

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/headers"
 )
 
 // details is the part that the pages of a job and of a dead letter share. Its texts, other than the
@@ -20,6 +21,7 @@ type details struct {
 	Name, Type     string // for the heading
 	Cause          string
 	Facts, Headers []figure
+	Schedule       pageLink // to the jobs of the same schedule
 	Batches        []batchFact
 	Times          []moment
 	FieldsCut      bool
@@ -37,14 +39,18 @@ type moment struct {
 	At   time.Time
 }
 
-// describe adds the cause and the message's own fields. It requires d.frame.
-func (d *details) describe(at address, m *settle.Message, cause string) {
+// describe adds the cause and the own fields of a message in the given state. It requires d.frame.
+func (d *details) describe(at address, state string, m *settle.Message, cause string) {
 	m = d.Sees.message(*m)
 	at.Body = true
 	d.Type = cut(m.Type, excerptSize)
 	d.Body = readBody(m.Body)
 	d.Raw = at.String()
 	d.Cause = d.take(d.Sees.cause(cause))
+	same := address{Source: at.Source, State: state, Schedule: m.Headers.Get(headers.Entry), Stored: m.Headers.Get(headers.StoredSchedule)}
+	if name := same.Schedule + same.Stored; fitsFilter(name) {
+		d.Schedule = pageLink{d.take(name), same.String()}
+	}
 	d.fact("Type", m.Type)
 	d.fact("Key", m.Key)
 	d.fact("Message ID", m.ID)

@@ -11,7 +11,7 @@ import (
 
 // trimmed returns the address without the characters that pasting adds to its filters.
 func (a address) trimmed() address {
-	for _, value := range []*string{&a.Text, &a.Type, &a.Key, &a.Queues} {
+	for _, value := range []*string{&a.Text, &a.Type, &a.Key, &a.Queues, &a.Schedule, &a.Stored} {
 		*value = search.Trim(*value)
 	}
 	a.ID = search.TrimID(a.ID)
@@ -54,7 +54,7 @@ func (h *handler) rejectFilters(w http.ResponseWriter, r *http.Request, at addre
 	scope.Picks = nil
 	view := invalidFilters{frame: h.frame("Invalid filter", r), At: at, Err: err}
 	view.Scope, _ = url.ParseQuery(scope.String()[1:]) // it was just encoded
-	for _, field := range []string{"text", "type", "key", "argument", "cause", "id", "queues"} {
+	for _, field := range []string{"text", "type", "key", "argument", "cause", "id", "queues", "schedule", "stored-schedule"} {
 		view.Scope.Del(field)
 	}
 	h.render(w, statusOf(err), "invalidfilters", view)

@@ -54,7 +54,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 		view.fact("Unique key", j.UniqueKey)
 	}
 	view.Batches = h.batchFacts(q, &j)
-	view.describe(at, &j.Message, j.Cause)
+	view.describe(at, string(j.Status), &j.Message, j.Cause)
 	view.time("Enqueued", j.Published)
 	view.time("Due", j.Due)
 	view.time("Lease ends", j.LeasedUntil)

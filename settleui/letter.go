@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/sqlq"
 )
 
 // letter is the page of one dead letter.
@@ -102,7 +103,7 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		view.fact("ID", l.ID)
 		view.fact("Source", l.Source)
 		view.fact("Redrives to", cmp.Or(l.To, "unknown; use the settle command with -to"))
-		view.describe(at, &l.Message, l.Cause)
+		view.describe(at, string(sqlq.JobDead), &l.Message, l.Cause)
 		view.time("Failed", l.At)
 		if j := deadJob(r.Context(), q, l.ID); j != nil {
 			view.Record = h.sees.newRecord(j)

@@ -41,6 +41,13 @@ type searchPage struct {
 	status         int
 }
 
+// AllQueues returns the address of the same search in all queues.
+func (p searchPage) AllQueues() string {
+	to := p.At.list()
+	to.View = p.At.View
+	return to.String()
+}
+
 // matches is the result for one state of one queue.
 type matches struct {
 	table
@@ -198,6 +205,9 @@ func (p *searchPage) add(lists []matches) {
 // findMatches returns up to n jobs of the list at.
 func (h *handler) findMatches(ctx context.Context, q queue, at address, n int, limits attemptLimits) matches {
 	m := matches{Label: q.Label, State: at.State, Address: at.list().String()}
+	if m.err = q.checkScope(address{Schedule: at.Schedule, Stored: at.Stored}); m.err != nil {
+		return m
+	}
 	m.TimeTitle = timeTitle(at.State)
 	query := sqlq.JobQuery{JobFilter: at.jobFilter(), After: at.After, Limit: n, Preview: previewSize, Timeout: scanTime}
 	query.DeadLetter = q.deadLetter

@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -143,7 +144,17 @@ func checkLetterAddress(query url.Values) error {
 		return errors.New(`nothing was changed: select dead letters with "letter" in the address, or with "pick" in the form`)
 	}
 	at := readAddress(query)
-	for _, f := range []figure{{"letter", at.Letter}, {"type", at.Type}, {"key", at.Key}, {"id", at.ID}, {"text", at.Text}, {"argument", at.Argument}, {"cause", at.Cause}} {
+	for _, f := range []figure{
+		{"letter", at.Letter},
+		{"type", at.Type},
+		{"key", at.Key},
+		{"id", at.ID},
+		{"text", at.Text},
+		{"argument", at.Argument},
+		{"schedule", at.Schedule},
+		{"stored-schedule", at.Stored},
+		{"cause", cmp.Or(at.Cause, at.Guard())},
+	} {
 		if query.Has(f.Name) && f.Text == "" {
 			return fmt.Errorf("nothing was changed: %q is empty in the address; give it a value or remove it", f.Name)
 		}

@@ -129,6 +129,8 @@ func workAttrs(r *http.Request, at address, w *work) []any {
 		{"text", at.Text},
 		{"argument", at.Argument},
 		{"cause_id", at.Cause},
+		{"schedule", at.Schedule},
+		{"stored_schedule", at.Stored},
 		{"queues", at.Queues},
 		{"since", at.Since},
 		{"until", at.Until},

@@ -158,6 +158,9 @@ type JobFilter struct {
 	// JSON that has the value at the path. The value is compared with a string, a number, true, false or
 	// null. Names and values are case-sensitive.
 	Argument string
+	// Schedule selects the jobs of the scheduler's entry with this name, ignoring case. StoredSchedule
+	// selects those of the stored schedule with exactly this name. Both require a Headers column.
+	Schedule, StoredSchedule string
 }
 
 // JobQuery selects a page of jobs.

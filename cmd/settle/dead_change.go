@@ -48,9 +48,9 @@ func (s *shell) changeDead(ctx context.Context, sel selection, names deadNames, 
 	defer d.close()
 	switch isWhole := d.isWhole(); {
 	case isWhole && !d.all && d.From != "":
-		return usageErrorf("%s: -from also selects every row that does not record its original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -argument, -since or -until, or add -all", d.name)
+		return usageErrorf("%s: -from also selects every row that does not record its original queue; select dead letters by ID, -cause, -cause-id, %s, -since or -until, or add -all", d.name, searchList)
 	case isWhole != d.all:
-		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -argument, -from, -since or -until, or with -all alone; for several queues, use -queue")
+		return usageErrorf("select dead letters either by ID, -cause, -cause-id, %s, -from, -since or -until, or with -all alone; for several queues, use -queue", searchList)
 	case c.Kind == action.Delete && !isWhole && d.From != "" && !d.recordsOrigin(d.dlq):
 		s.note("warning: -from also selects the rows that do not record their original queue")
 	}

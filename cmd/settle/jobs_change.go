@@ -110,7 +110,7 @@ func (sel selection) checkBreadth() error {
 	filters := sel.searches() || sel.CauseID != ""
 	hasIDs := len(sel.IDs) > 0
 	if hasIDs && (filters || sel.all) || filters && sel.all || !hasIDs && !filters && !sel.all && len(sel.States) == 0 {
-		return usageErrorf("select jobs either by ID, or with -state, -type, -key, -id, -text, -argument or -cause-id, or with -all; for several queues, use -queue")
+		return usageErrorf("select jobs either by ID, or with -state, %s or -cause-id, or with -all; for several queues, use -queue", searchList)
 	}
 	return nil
 }

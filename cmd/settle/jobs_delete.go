@@ -18,7 +18,7 @@ func (s *shell) jobsDelete(ctx context.Context, cmd *cli.Command) error {
 	hasIDs := !s.coversSeveral() && len(s.args.values) > 1
 	switch text, hasText := sel.given["text"]; {
 	case len(sel.given) == 0 && !hasIDs:
-		return usageErrorf("no jobs are selected; give their IDs, or -state, -type, -key, -id, -text, -argument or -cause-id")
+		return usageErrorf("no jobs are selected; give their IDs, or -state, %s or -cause-id", searchList)
 	case hasText && strings.TrimSpace(text) == "":
 		return usageErrorf("-text is empty; give it a value or remove it")
 	case sel.DeadLetter != "" && s.coversSeveral():

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq"
@@ -87,7 +88,7 @@ func everything(state sqlq.JobState) choice {
 
 func (w *world) chooseFor(a modelAction) choice {
 	c := everything(choose(w.Rand, a.states...))
-	switch w.IntN(8) {
+	switch w.IntN(10) {
 	case 0:
 		c.filter = "type"
 		c.value = "mail"
@@ -109,6 +110,14 @@ func (w *world) chooseFor(a modelAction) choice {
 		c.filter = "cause"
 		_, c.value = reason.Group(causeText(cause, 99999))
 		c.selects = func(r *modelRow) bool { return r.cause == cause }
+	case 5:
+		c.filter = "schedule"
+		c.value = choose(w.Rand, scheduleNames...)
+		c.selects = func(r *modelRow) bool { return strings.EqualFold(r.Headers.Get(headers.Entry), c.value) }
+	case 6:
+		c.filter = "stored-schedule"
+		c.value = choose(w.Rand, scheduleNames...)
+		c.selects = func(r *modelRow) bool { return r.Headers.Get(headers.StoredSchedule) == c.value }
 	}
 	switch w.IntN(4) {
 	case 0:

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -52,6 +53,9 @@ var (
 	deadLikeNames = []string{"purge_dead", "prune-dead", "sweep.DLQ", "reap.dead", "orders_dead"}
 	queueNames    = append([]string{"orders", "Orders", "sms", "orders/refund", "50%_off", "a b", "undead"}, deadLikeNames...)
 )
+
+// scheduleNames are the names of both kinds of schedules.
+var scheduleNames = []string{"report/1", "report/10", "Report/1", `<"Müller's" 50%_\>`}
 
 // causeFormats are the causes of generated jobs. Each is one row of a list by cause, whatever its number.
 var causeFormats = []string{
@@ -196,6 +200,7 @@ func (w *world) addRows(g *modelGroup, n int, states ...sqlq.JobState) {
 		r := &modelRow{group: g, state: choose(w.Rand, states...), cause: -1, order: choose(w.Rand, 10444, 104440, 444)}
 		r.Message = settle.Message{To: g.name, Type: choose(w.Rand, "mail", "mail2"), Key: choose(w.Rand, "ann", "Ann", "ann ", "an%")}
 		r.Body = fmt.Appendf(nil, choose(w.Rand, `{"Order":%d}`, `{"Cart":{"Order":1},"Order":"%d"}`), r.order)
+		r.Headers = settle.Headers{choose(w.Rand, headers.Entry, headers.StoredSchedule, "other"): choose(w.Rand, scheduleNames...)}
 		switch r.state {
 		case sqlq.JobDead:
 			r.marked = w.table.FinalState != "" && !w.oneIn(4) // older releases set no final state

@@ -106,6 +106,7 @@ func unseen(seen map[string]bool, ids []string) (fresh []string) {
 func (s Selection) LetterFilter() deadletter.Filter {
 	f := deadletter.Filter{
 		From: s.From, Since: s.Since, Until: s.Until, Type: s.Type, Key: s.Key, ID: s.ID, Text: s.Text, Argument: s.Argument,
+		Schedule: s.Schedule, StoredSchedule: s.StoredSchedule,
 		Cause: reason.Part(s.Cause), AllowLoss: s.AllowLoss, AllowExpired: s.CauseID != "",
 	}
 	if len(s.IDs) > 0 {

@@ -49,6 +49,9 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	if err != nil {
 		return err
 	}
+	if err := d.q.checkScheduleFilter(at.l, query.Schedule+query.StoredSchedule); err != nil {
+		return err
+	}
 	ids, err := at.ids(ctx, &query)
 	if err != nil {
 		return at.failed("listing", err)

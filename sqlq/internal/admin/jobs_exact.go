@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -54,7 +55,8 @@ func (s *jobSearch) planExact(ctx context.Context) error {
 		key = byUnique
 	}
 	s.exact.condition = allOf(key, s.mayHaveFailed(), s.mayEqual(d, schema.RoleFinalState, string(f.Final)),
-		s.mayHaveHeader(d, settle.HeaderType, f.Type), s.mayHaveHeader(d, sqlq.MessageIDHeader, f.ID), s.mayHaveArgument(d))
+		s.mayHaveHeader(d, settle.HeaderType, f.Type), s.mayHaveHeader(d, sqlq.MessageIDHeader, f.ID),
+		s.mayHaveHeader(d, headers.StoredSchedule, f.StoredSchedule), s.mayHaveArgument(d))
 	if key == "" {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
@@ -55,7 +56,7 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 	}
 	add(len(s.streams) > 1 && f.State != sqlq.JobReady || s.dead && st.group != "", schema.RoleRetryAfter, &c.Due)
 	add(l.Column(schema.RoleID).Kind != schema.KindInteger, schema.RoleCreatedAt, &c.Created)
-	add(f.Type+f.ID+f.Text != "", schema.RoleHeaders, &c.Headers)
+	add(f.Type+f.ID+f.Text+f.Schedule+f.StoredSchedule != "", schema.RoleHeaders, &c.Headers)
 	add(f.Key+f.Text != "", schema.RoleKey, &c.Key)
 	add(f.Key != "", schema.RoleUnique, &c.unique)
 	add(f.Text+f.CauseID != "" || f.Failed, schema.RoleCause, &c.cause)
@@ -76,7 +77,8 @@ func (s *jobSearch) match(c *candidate) bool {
 	job.Cause = schema.Unmarked(c.cause.String)
 	job.Final = sqlq.FinalState(c.final.String)
 	if !s.hasState(job.Status) || !s.existed(c.ID, c.Created) ||
-		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
+		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || lacks(c.Headers, f.StoredSchedule) ||
+		f.Schedule != "" && lacks(c.Headers, headers.Entry) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
 		!s.selectsFailure(&job) {
 		c.size = 0 // its body does not matter
 		return false
@@ -110,6 +112,7 @@ func (s *jobSearch) selects(job *sqlq.Job) bool {
 	m := &job.Message
 	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
+		search.OfSchedule(m, f.Schedule, f.StoredSchedule) &&
 		(f.Text == "" || s.text.InMessage(m, job.Cause)) &&
 		s.selectsFailure(job) &&
 		(f.Argument == "" || s.hasArgument(m.Body))
@@ -160,8 +163,11 @@ func (s *jobSearch) isFiltered() bool {
 // prepare validates and parses the parts of the filter that are decided in Go.
 func (s *jobSearch) prepare() (err error) {
 	f := &s.filter
-	if err := search.CheckLength(f.Type, f.Key, f.ID, f.Text, f.Argument, f.CauseID, f.AsOf); err != nil {
+	if err := search.CheckLength(f.Type, f.Key, f.ID, f.Text, f.Argument, f.CauseID, f.AsOf, f.Schedule, f.StoredSchedule); err != nil {
 		return fmt.Errorf("%s: %w", s.q.name, err)
+	}
+	if err := s.q.checkScheduleFilter(s.l, f.Schedule+f.StoredSchedule); err != nil {
+		return err
 	}
 	if f.CauseID != "" && !reason.IsID(f.CauseID) {
 		return schema.ConfigError(s.q.name, "CauseID", fmt.Sprintf("%q is not the ID of a cause", f.CauseID), "copy it from the output of settle jobs causes")
@@ -172,4 +178,13 @@ func (s *jobSearch) prepare() (err error) {
 	s.hint = s.argument.Hint()
 	s.text = search.New(f.Text)
 	return nil
+}
+
+// checkScheduleFilter rejects the name of a schedule if the table cannot record it. The error is not
+// [errors.ErrUnsupported], which a search of all states skips.
+func (q *Queue) checkScheduleFilter(l *schema.Layout, name string) error {
+	if name == "" || l.Has(schema.RoleHeaders) {
+		return nil
+	}
+	return schema.ConfigError(q.name, "Headers", "the table has no such column, so its jobs cannot be filtered by schedule", "use another filter, or add the column and set Table.Headers")
 }
