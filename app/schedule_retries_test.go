@@ -174,9 +174,13 @@ func TestSchedule_FailsWhileTheHolderOfItsKeyRetries(t *testing.T) {
 		}
 		const interval = 4 * time.Second
 		every := schedule.Every(interval)
+		daily := reportEntry("for", every)
+		daily.Message = func(at time.Time) settle.Message { // Add rejects a fixed key
+			return reportEntry("for", every, job.UniqueFor(at.Format(time.DateOnly), time.Hour)).Message(at)
+		}
 		r := startReplica(handle,
 			reportEntry("unique", every, job.Unique("unique")),
-			reportEntry("for", every, job.UniqueFor("for", time.Hour)),
+			daily,
 			reportEntry("per", every, job.UniquePer("per", time.Hour)),
 			reportEntry("sleeping", every, job.Unique("sleeping")),
 			reportEntry("slow", every, job.Unique("slow")),

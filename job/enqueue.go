@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/jobkey"
+	"github.com/settlemq/settle/internal/periodic"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -119,7 +120,7 @@ func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Me
 func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at time.Time) settle.Message {
 	return func(at time.Time) settle.Message {
 		var v T
-		if args != nil {
+		if args != nil && at != periodic.Sample {
 			v = args(at)
 		}
 		m, err := t.message(v, at, options)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/jobkey"
 )
 
 // periodGrace is how long a key is held after its period, for late enqueues and slow clocks.
@@ -39,11 +40,10 @@ func UniquePer(key string, period time.Duration) Option {
 	}
 }
 
-// holdPeriod limits a key to the period that contains due. The key is stored, so its format must not
-// change.
+// holdPeriod limits a key to the period that contains due.
 func holdPeriod(u *settle.Unique, due time.Time, period time.Duration) {
 	start := due.Truncate(period).UTC()
-	u.Key = fmt.Sprintf("%s@%s/%v", u.Key, start.Format(time.RFC3339Nano), period)
+	u.Key = jobkey.InPeriod(u.Key, start, period)
 	end := start.Add(period)
 	u.For = max(time.Until(end.Add(periodGrace)), periodGrace)
 }

@@ -150,8 +150,8 @@ func TestSchedules_FollowTheHolderOfASkippedRun(t *testing.T) {
 		require.NoError(t, d.emails.Publish(ctx, held)) // not by the schedule
 		s, own := d.runSchedules(d.emails, "emails.dead",
 			schedule.Entry{Name: "sync", When: schedule.Every(8 * time.Second), To: d.emails, Message: func(time.Time) settle.Message { return held }},
-			schedule.Entry{Name: "ended", When: schedule.Every(4 * time.Second), To: d.emails, Message: func(time.Time) settle.Message {
-				return settle.Message{Type: "dead", Unique: settle.Unique{Key: "timed", For: time.Hour}}
+			schedule.Entry{Name: "ended", When: schedule.Every(4 * time.Second), To: d.emails, Message: func(at time.Time) settle.Message {
+				return settle.Message{Type: "dead", Unique: settle.Unique{Key: at.Format(time.DateOnly), For: time.Hour}}
 			}},
 		)
 		for _, v := range []*visitor{own, d.standalone(settleui.Options{Schedulers: []*schedule.Scheduler{{DB: s.DB}}})} {

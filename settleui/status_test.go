@@ -47,7 +47,7 @@ func TestStatus_InvalidZoneIsNoGatewayError(t *testing.T) {
 			http.StatusInternalServerError: v.post(schedulesView, "do", "run", "scheduler", "."+scheduler.Name(), "entry", "digest"),
 		} {
 			assert.Equal(t, code, page.code)
-			assert.Contains(t, page.text(), "unknown time zone Mars/Olympus")
+			assert.Contains(t, page.text(), "unknown time zone")
 		}
 		assert.Equal(t, http.StatusBadRequest, v.open(inTable("state", "ready", "since", "2027-01-05T10:00 Mars/Olympus")).code)
 	})

@@ -2,8 +2,10 @@
 package jobkey
 
 import (
+	"fmt"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Join returns the stored key for a key of the named type. Different pairs give different results:
@@ -30,6 +32,19 @@ func Name(stored string) (name string, ok bool) {
 	}
 	_, ok = Unescape(plain[:length], stored)
 	return plain[:length], ok
+}
+
+// InPeriod returns the key of job.UniquePer for one period. It is stored, so its format must not change.
+func InPeriod(key string, start time.Time, period time.Duration) string {
+	return fmt.Sprintf("%s@%s/%v", key, start.Format(time.RFC3339Nano), period)
+}
+
+// HasPeriod reports whether key ends like a result of [InPeriod].
+func HasPeriod(key string) bool {
+	start, period, _ := strings.Cut(key[strings.LastIndex(key, "@")+1:], "/")
+	_, startErr := time.Parse(time.RFC3339Nano, start)
+	_, periodErr := time.ParseDuration(period)
+	return startErr == nil && periodErr == nil
 }
 
 func escape(name string) string {

@@ -18,6 +18,9 @@ import (
 // Add affects only this process, and must be repeated after a restart. An entry that has run before
 // continues from its last instant, so Missed applies to the instants since then.
 func (s *Scheduler) Add(entries ...Entry) error {
+	if err := s.checkRuns(entries); err != nil {
+		return err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	checked, err := s.settingsWith(entries)
@@ -79,6 +82,12 @@ func (s *Scheduler) index(name string) int {
 
 // join returns a runner whose entries follow Add and Remove until leave is called.
 func (s *Scheduler) join() (r *runner, err error) {
+	s.mu.Lock()
+	entries := s.Entries
+	s.mu.Unlock()
+	if err := s.checkRuns(entries); err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r, err = s.settingsWith(s.Entries); err == nil {

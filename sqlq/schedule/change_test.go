@@ -32,11 +32,13 @@ func TestScheduler_AddsAndRemovesEntriesWhileRunning(t *testing.T) {
 	building := make(chan struct{}, 100)
 	proceed := make(chan struct{})
 	entry := Entry{Name: "report", When: Every(time.Second), To: jobs, Message: func(at time.Time) settle.Message {
-		building <- struct{}{}
-		<-proceed
+		if !at.IsZero() {
+			building <- struct{}{}
+			<-proceed
+		}
 		return stamped(at)
 	}}
-	require.NoError(t, s.Add(entry, Entry{Name: "odd", When: Cron("*/90 0 1 1 *", "UTC"), To: jobs, Message: stamped}))
+	require.NoError(t, s.Add(entry, Entry{Name: "odd", When: Cron("*/45 0 1 1 *", "UTC"), To: jobs, Message: stamped}))
 	assert.ErrorContains(t, s.Add(Entry{Name: "Report", When: Every(time.Hour), To: jobs, Message: stamped}), "duplicate entry name")
 	assert.ErrorContains(t, s.Add(Entry{Name: "incomplete"}), "must not be nil")
 	require.Eventually(t, func() bool { return len(building) > 0 }, sqltest.Deadline, time.Millisecond)
@@ -57,7 +59,7 @@ func TestScheduler_AddsAndRemovesEntriesWhileRunning(t *testing.T) {
 		others.Add(1)
 		return stamped(at)
 	}}))
-	require.Eventually(t, func() bool { return others.Load() > 1 }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return others.Load() > 2 }, sqltest.Deadline, time.Millisecond)
 	assert.Len(t, building, 1, "the removed entry has missed its instants")
 	require.NoError(t, s.Add(entry))
 	require.Eventually(t, func() bool { return len(building) > 1 }, sqltest.Deadline, time.Millisecond)

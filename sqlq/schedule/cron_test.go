@@ -72,11 +72,11 @@ func TestExpressions(t *testing.T) {
 	}
 	assert.Equal(t, []string{"Fri 29 Feb 12:00 UTC"}, times(t, Cron("0 12 29 feb *", "UTC"), "2096-03-01T00:00:00Z", "2104-03-01T00:00:00Z"), "2100 is not a leap year")
 	for expression, wantErr := range map[string]string{
-		"* * * *": "5 fields, found 4", "60 * * * *": "(60) above maximum (59)", "*/0 * * * *": "step", "* * * foo *": "foo",
-		"* * 30 2 *": "no such day", "@never": "@never", "@every 1h": "use Every", "TZ=Asia/Tokyo 0 6 * * *": "found 6", "": "empty",
+		"* * * *": "5 fields, found 4", "60 * * * *": `minute field cannot be "60"; use * or 0 to 59`, "*/0 * * * *": "*/0", "* * * foo *": "foo",
+		"* * 30 2 *": "no such day", "@never": "@never", "@every 1h": "use Every", "TZ=Asia/Tokyo 0 6 * * *": "found 6", "": "found 0",
 	} {
 		assert.ErrorContains(t, validateWhen(Cron(expression, "")), wantErr, expression)
 	}
-	assert.ErrorContains(t, validateWhen(Cron("@daily", "Nowhere/Town")), "time/tzdata")
+	assert.ErrorContains(t, validateWhen(Cron("@daily", "Nowhere/Town")), `unknown time zone "Nowhere/Town"`)
 	assert.Error(t, validateWhen(Every(time.Millisecond)))
 }

@@ -26,6 +26,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"log/slog"
 	"strconv"
@@ -72,6 +73,10 @@ type Entry struct {
 	// Message builds the message for an instant. It may run concurrently with other entries, and
 	// more than once per instant. Give the message a Unique key to skip instants while the previous
 	// job is waiting or running. Skipped instants are logged, at most once an hour.
+	//
+	// Add and Run reject a fixed key whose Unique.For lasts until the next instant, except that of
+	// job.UniquePer. To find one, they call Message with a zero time, and with future instants if that
+	// message has such a key. They discard these messages.
 	Message func(at time.Time) settle.Message
 	// Missed selects what happens to instants that were missed. The default is MissedLast.
 	Missed Missed
@@ -163,8 +168,8 @@ func (s *Scheduler) settingsWith(entries []Entry) (*runner, error) {
 		if to, ok := e.To.(DB); ok && to.Database() != r.table.DB {
 			return refuse(at+".To", "belongs to a different database than Scheduler.DB", "use the same DB value, or one scheduler per database")
 		}
-		if err := validateWhen(e.When); err != nil {
-			return refuse(at+".When", fmt.Sprintf("%q: %v", e.When, err), "correct the expression, time zone or interval")
+		if invalid, ok := errors.AsType[*FieldError](validateWhen(e.When)); ok {
+			return refuse(at+".When", fmt.Sprintf("%q: %s", e.When, invalid.Reason), invalid.Fix)
 		}
 		p := &entryState{Entry: *e, id: idOf(e)}
 		if len([]rune(p.id)) > maxName || e.RunOnStart && len(startID(e)) > maxName || strings.ContainsRune(p.id, 0) {

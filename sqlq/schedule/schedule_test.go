@@ -365,7 +365,7 @@ func TestRun(t *testing.T) {
 	s.Entries = append(s.Entries, Entry{Name: "A", When: Every(time.Second), To: jobs, Message: stamped})
 	refused(`duplicate entry name "A"`)
 	s.Entries[1] = Entry{Name: "b", When: Cron("61 * * * *", ""), To: jobs, Message: stamped}
-	refused("above maximum (59)")
+	refused("use * or 0 to 59")
 }
 
 // Messages are published in the scheduler's transaction, which cannot span databases.

@@ -215,7 +215,7 @@ func TestStoreServe_IsolatesFailingSchedules(t *testing.T) {
 		start := time.Now()
 		p.putMany("good", 40, Every(10*time.Second))
 		causes := map[string]string{
-			"rejected": "", "panics": "no tenant", "zone": "unknown time zone Mars/Olympus",
+			"rejected": "", "panics": "no tenant", "zone": `unknown time zone "Mars/Olympus"`,
 			"options": "invalid job_options", "instants": "invalid time", "missed": "unknown value 9",
 		}
 		for name := range causes {

@@ -1,7 +1,6 @@
 package schedule
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -19,28 +18,28 @@ type storedTimes struct {
 func storedTimesOf(w When) (times storedTimes, err error) {
 	switch w := w.(type) {
 	case nil:
-		return times, errors.New("When is nil; use Cron or Every")
+		return times, invalidField("When", "it is nil", "use Cron or Every")
 	case every:
 		times.expression = w.String()
 	case *cronWhen:
 		zone := w.loc.String()
 		if w.loc == time.Local || zone == "localtime" {
-			return times, fmt.Errorf("the zone %s can differ between processes; use an IANA time zone such as Europe/Berlin", zone)
+			return times, invalidField("When", fmt.Sprintf("the zone %s can differ between processes", zone), "use an IANA time zone such as Europe/Berlin")
 		}
 		var named bool
 		if times.expression, named = strings.CutSuffix(w.text, " "+zone); named {
 			times.zone = zone
 		}
 	default:
-		return times, fmt.Errorf("When has the custom type %T, which cannot be stored; use Cron or Every", w)
+		return times, invalidField("When", fmt.Sprintf("the custom type %T cannot be stored", w), "use Cron or Every")
 	}
-	return times, checkStoredWhen(w)
+	return times, validateWhen(w)
 }
 
 // checkStoredWhen is like validateWhen, but its error names w.
 func checkStoredWhen(w When) error {
 	if err := validateWhen(w); err != nil {
-		return fmt.Errorf("invalid When %.100q: %w", w, err)
+		return fmt.Errorf("%.100q: %w", w, err)
 	}
 	return nil
 }

@@ -1,9 +1,6 @@
 package schedule
 
-import (
-	"errors"
-	"time"
-)
+import "time"
 
 // When defines the instants at which an entry is published.
 type When interface {
@@ -24,24 +21,29 @@ type every time.Duration
 
 func (e every) String() string { return "every " + time.Duration(e).String() }
 
-// Next implements [When].
-func (e every) Next(after time.Time) time.Time {
+// Next implements [When]. An invalid interval has no instants.
+func (e every) Next(after time.Time) time.Time { return e.nextFrom(time.Unix(0, 0), after) }
+
+// nextFrom is like Next for the instants that begin at start.
+func (e every) nextFrom(start, after time.Time) time.Time {
 	d := time.Duration(e)
-	since := after.Sub(time.Unix(0, 0))
-	return time.Unix(0, 0).Add(since - since%d + d).UTC()
+	if d < time.Second {
+		return time.Time{}
+	}
+	for !start.After(after) { // it repeats, because Sub is limited to 292 years
+		start = start.Add(max(after.Sub(start)/d, 1) * d)
+	}
+	return start.UTC()
 }
 
-// validateWhen returns the error of an invalid [Cron] or [Every].
-func validateWhen(w When) error {
-	switch w := w.(type) {
-	case *cronWhen:
-		return w.err
-	case every:
-		if time.Duration(w) < time.Second {
-			return errors.New("interval is shorter than a second")
-		}
+// realInstant corrects an instant that was computed before the rules of w's time zone changed. It returns the
+// nearest instant of w if that is later, and otherwise at, which then stands for the earlier one.
+func realInstant(w When, at time.Time) time.Time {
+	next := w.Next(at.Add(-1))
+	if next.After(at) && w.Next(at.Add(-next.Sub(at)-1)).Equal(next) {
+		return next
 	}
-	return nil
+	return at
 }
 
 // Missed selects what happens to instants that passed while no scheduler was running or the

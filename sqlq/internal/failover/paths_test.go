@@ -280,7 +280,9 @@ func (s *site) scheduler(t *testing.T) path {
 			Name: "tick", When: schedule.Every(time.Second), Missed: schedule.MissedAll,
 			To: engine.NewQueue(c.Database(), jobs("slots")),
 			Message: func(at time.Time) settle.Message {
-				start()
+				if !at.IsZero() { // not the check at start
+					start()
+				}
 				return message("", at.Unix())
 			},
 		}},
