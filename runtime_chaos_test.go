@@ -25,19 +25,20 @@ import (
 // the contract in source.go, settle every message exactly once, and report each delivery once.
 //
 // Each round derives its broker, options and faults from a seed, and uses a fake clock. Rounds run
-// for 3 s, or for a minute with SETTLE_TEST_ALL=1. SETTLE_CHAOS_SEED sets the seed of the first
-// round. Goroutine scheduling is not deterministic, so reproducing a failure can take several
-// tries.
+// for 3 s from seed 0, or for a minute from a random seed with SETTLE_TEST_ALL=1. SETTLE_CHAOS_SEED
+// sets the seed of the first round. Goroutine scheduling is not deterministic, so reproducing a
+// failure can take several tries.
 func TestChaos(t *testing.T) {
-	first := rand.Uint64N(1_000_000_000)
+	var first uint64
+	most := 3 * time.Second
+	if services.All() {
+		first = rand.Uint64N(1_000_000_000)
+		most = time.Minute
+	}
 	if text := os.Getenv("SETTLE_CHAOS_SEED"); text != "" {
 		var err error
 		first, err = strconv.ParseUint(text, 10, 64)
 		require.NoError(t, err, "SETTLE_CHAOS_SEED")
-	}
-	most := 3 * time.Second
-	if services.All() {
-		most = time.Minute
 	}
 	rounds := 0
 	for begin := time.Now(); time.Since(begin) < most && !t.Failed(); rounds++ {
@@ -345,7 +346,8 @@ type modelSession struct {
 	number       int
 	lost, closed bool
 	stopped      bool
-	lossReported bool // the loss was reported to the runtime
+	lossReported bool      // Receive has returned the loss
+	noticeSent   time.Time // when a NoticeLost was sent, or zero
 	receiving    int
 	settling     int
 	groups       int
@@ -406,7 +408,7 @@ func (s *modelSession) lose() {
 		time.AfterFunc(s.millis(3), func() {
 			s.mu.Lock()
 			closed := s.closed
-			s.lossReported = true
+			s.noticeSent = time.Now()
 			s.mu.Unlock()
 			if !closed {
 				s.registration.Notify(Notice{Kind: NoticeLost, Err: errTest})
@@ -578,7 +580,8 @@ func (s *modelSession) Stop(context.Context) error {
 	if s.stopped {
 		s.violate("Stop is called twice")
 	}
-	if s.lossReported {
+	// A notice of this very instant may have arrived after the runtime decided to call Stop.
+	if s.lossReported || !s.noticeSent.IsZero() && s.noticeSent.Before(time.Now()) {
 		s.violate("Stop was called on a session that had reported its loss")
 	}
 	s.stopped = true

@@ -105,8 +105,8 @@ type Consumer interface {
 	Settle(ctx context.Context, batch []Settlement)
 
 	// Stop ends receiving. Receive returns, and messages that it has not returned go back to the
-	// broker. Deliveries in flight can still be settled. Stop is called at most once, and never on
-	// a lost session.
+	// broker. Deliveries in flight can still be settled. Stop is called at most once, and not
+	// after the runtime has learned that the session is lost. A loss can coincide with the call.
 	//
 	// A source that promises order may keep these messages, and those released after Stop, until
 	// Close. It then sets Traits.UntilClose.
