@@ -13,6 +13,9 @@ import (
 type Control interface {
 	// Join is called by Run for each subscription.
 	Join(ctx context.Context, m gate.Member[*Delivery]) (gate.Gate[*Delivery], error)
+	// ReportRuntime is called once rt has started, with the context of Run. It reports the symptoms and
+	// services of rt to other processes until stop is called.
+	ReportRuntime(ctx context.Context, rt *Runtime) (stop func())
 }
 
 // Exclusion selects messages by the value of one field. See [Traits].Exclude.

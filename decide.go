@@ -181,13 +181,13 @@ func (o Outcome) faulty() bool { return o.kind == outcomeNone || o.kind == outco
 // withBackoff gives a faulty outcome the delay that an error would have: that of the job type of d,
 // or else Options.Backoff. If Options.Backoff is set, it also delays a Retry.
 func (o Outcome) withBackoff(d *Delivery) Outcome {
-	if !o.faulty() && (o.Action() != ActionRetry || o.delay > 0 || *d.backoff() == zeroBackoff) {
+	if !o.faulty() && (o.Action() != ActionRetry || o.delay > 0 || d.Backoff() == zeroBackoff) {
 		return o
 	}
 	if p := d.state.policy.Load(); p != nil && p.Backoff != nil {
 		o.delay = p.Backoff(d.Attempt)
 	} else {
-		o.delay = d.backoff().Delay(d.Attempt)
+		o.delay = d.Backoff().Delay(d.Attempt)
 	}
 	return o
 }

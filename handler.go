@@ -54,7 +54,7 @@ func FromError(handle func(ctx context.Context, d *Delivery) error, backoff Back
 	}
 	return func(ctx context.Context, d *Delivery) Outcome {
 		o := backoff.Outcome(d.Attempt, handle(ctx, d))
-		if o.kind == outcomeRetryAfter && backoff == zeroBackoff && *d.backoff() != zeroBackoff {
+		if o.kind == outcomeRetryAfter && backoff == zeroBackoff && d.Backoff() != zeroBackoff {
 			return Retry(o.Cause()) // unlike RetryAfter, it keeps the message's position in a FIFO queue
 		}
 		return o

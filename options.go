@@ -102,13 +102,15 @@ type Options struct {
 	// Set it on every subscription of the process. It requires a dead-letter queue or NoDeadLetter,
 	// and is not valid with Lane. A source that cannot count crashes fails to open.
 	MaxCrashes int
+	// OnMaxCrashesUnsupported makes MaxCrashes optional. If the source cannot count crashes, the runtime
+	// calls it with the reason, and opens the source without MaxCrashes. The app sets it for its default.
+	OnMaxCrashesUnsupported func(reason error)
 	// Attention sets when this queue is reported as stalled or failing, or exempts it. See
 	// [Runtime.Symptoms].
 	Attention Attention
 
-	crashesLeftOut    func(reason error) // non-nil if MaxCrashes is only a default; see internal/preset
-	noDeadLetter      bool               // NoDeadLetter applies; a subscription's DeadLetter is then empty
-	defaultDeadLetter bool               // a subscription's DeadLetter comes from its source
+	noDeadLetter      bool // NoDeadLetter applies; a subscription's DeadLetter is then empty
+	defaultDeadLetter bool // a subscription's DeadLetter comes from its source
 }
 
 // NoDeadLetter is the value of Options.DeadLetter with which settle keeps no dead letters. A message

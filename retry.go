@@ -87,12 +87,12 @@ func (b Backoff) bound(attempt int) time.Duration {
 
 var zeroBackoff Backoff
 
-// backoff returns Options.Backoff, or the zero Backoff outside a runtime.
-func (d *Delivery) backoff() *Backoff {
+// Backoff returns Options.Backoff, or the zero Backoff outside a runtime.
+func (d *Delivery) Backoff() Backoff {
 	if s := d.state.sess; s != nil {
-		return &s.sub.options.Backoff
+		return s.sub.options.Backoff
 	}
-	return &zeroBackoff
+	return zeroBackoff
 }
 
 // checkBackoff returns a ConfigError if a session cannot apply the delays of Options.Backoff. It also

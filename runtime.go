@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
@@ -153,8 +152,8 @@ func (rt *Runtime) Run(ctx context.Context) error {
 	defer e.stop()
 
 	e.record(0, rt.start(e, subs, services))
-	if isClosed(e.started) {
-		defer gate.Report(e.ctx, e.control, rt)()
+	if isClosed(e.started) && e.control != nil {
+		defer e.control.ReportRuntime(e.ctx, rt)()
 	}
 	<-e.ctx.Done()
 	rt.mu.Lock() // a registration that has seen e.ctx alive has now joined e.running

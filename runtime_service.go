@@ -77,6 +77,26 @@ func (rt *Runtime) Services() []Status {
 	return all
 }
 
+// AddedServices returns the services that were passed to Add and not removed, in that order. It is safe
+// for concurrent use.
+func (rt *Runtime) AddedServices() (all []Service) {
+	for _, s := range rt.serviceList() {
+		all = append(all, s.Service)
+	}
+	return all
+}
+
+// RunContext returns a context that has the values of the one passed to Run, and ends when the drain
+// begins. It returns nil before Run. It is safe for concurrent use.
+func (rt *Runtime) RunContext() context.Context {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if rt.execution == nil {
+		return nil
+	}
+	return rt.execution.ctx
+}
+
 func (rt *Runtime) serviceList() []*service {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()

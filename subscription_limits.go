@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // This file applies the job types' attempt limits and timeouts where they exceed those of Options. A
@@ -24,6 +26,28 @@ func (sub *Subscription) registerJobLimits() {
 		sub.reg.MaxAttempts = max(sub.reg.MaxAttempts, sub.reg.JobAttempts)
 	}
 }
+
+// AttemptLimits returns Options.MaxAttempts, and the job types of the handler, each with its
+// job.MaxAttempts or 0. types is nil unless the handler is a router's.
+func (sub *Subscription) AttemptLimits() (limit int, types map[string]int) {
+	if sub.routes.Types != nil {
+		types = sub.routes.Types()
+	}
+	return sub.options.MaxAttempts, types
+}
+
+// AttemptLimit returns Options.MaxAttempts, or the higher limit of the delivery's job type. It returns 0
+// without Options.MaxAttempts, and outside a runtime.
+func (d *Delivery) AttemptLimit() int {
+	if s := d.state.sess; s != nil {
+		return s.sub.attemptLimit(d)
+	}
+	return 0
+}
+
+// SetJobPolicy attaches the retry policy of the delivery's job type, so that it also applies if the handler
+// panics or middleware replaces the outcome. Only package job calls it.
+func (d *Delivery) SetJobPolicy(p *typed.Policy) { d.state.policy.Store(p) }
 
 // attemptLimit returns Options.MaxAttempts, or the higher limit of the job type of d. 0 means none.
 func (sub *Subscription) attemptLimit(d *Delivery) int {

@@ -18,7 +18,7 @@ func (sub *Subscription) leaveOutDefault(err error) bool {
 // leaveOutMaxCrashes turns MaxCrashes off if it is a default and err rejects it. An error of the server,
 // such as a missing permission, still fails the start.
 func (sub *Subscription) leaveOutMaxCrashes(err error) bool {
-	if sub.options.crashesLeftOut == nil || sub.reg.MaxCrashes == 0 {
+	if sub.options.OnMaxCrashesUnsupported == nil || sub.reg.MaxCrashes == 0 {
 		return false
 	}
 	config, ok := errors.AsType[*ConfigError](err)
@@ -26,7 +26,7 @@ func (sub *Subscription) leaveOutMaxCrashes(err error) bool {
 		return false
 	}
 	sub.reg.MaxCrashes = 0
-	sub.options.crashesLeftOut(config)
+	sub.options.OnMaxCrashesUnsupported(config)
 	return true
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/preset"
 	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/sqlq/inbox"
 )
@@ -84,7 +83,7 @@ func (b *Base) subscribe(s *settings, handler any, register registerFunc) *settl
 		o.MaxCrashes = 0
 		notIsolated = errLane
 	default:
-		preset.OptionalMaxCrashes(&o, func(reason error) { notIsolated = reason })
+		o.OnMaxCrashesUnsupported = func(reason error) { notIsolated = reason }
 	}
 	sub := register(o)
 	b.noteConsumer(sub.Source(), s)

@@ -98,11 +98,9 @@ func (r *consumeRetention) Serve(ctx context.Context, report func(error)) error 
 }
 
 func (r *consumeRetention) hasOther() bool {
-	_, services := symptom.Running(r.rt)
-	return r.added() || slices.ContainsFunc(services, func(s any) bool {
+	return r.added() || slices.ContainsFunc(r.rt.AddedServices(), func(s settle.Service) bool {
 		_, ours := s.(*consumeRetention)
-		other, ok := s.(settle.Service)
-		return ok && !ours && other.Name() == r.Name()
+		return !ours && s.Name() == r.Name()
 	})
 }
 

@@ -56,7 +56,7 @@ func ownLimit[N int | time.Duration](r *route, d *settle.Delivery, header string
 
 // limitAttempts marks the last attempt of d as final. It returns the limit that applies to d, or 0.
 func (r *route) limitAttempts(d *settle.Delivery) int {
-	most := typed.AttemptLimit(d) // the highest that the worker's code allows
+	most := d.AttemptLimit() // the highest that the worker's code allows
 	limit := cmp.Or(ownLimit(r, d, typed.HeaderAttemptLimit, strconv.Atoi), r.maxAttempts, most)
 	switch {
 	case limit == 0:

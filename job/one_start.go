@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/typed"
 )
 
 // This file makes a job's attempt limit of 1 mean one start in a table with a lease. The router recognizes
@@ -21,7 +20,7 @@ func (r *route) startOnce(d *settle.Delivery) error {
 	}
 	marker := r.marker
 	marker.OneStart = true
-	typed.Mark(d, &marker)
+	d.SetJobPolicy(&marker)
 	return nil
 }
 

@@ -34,7 +34,7 @@ func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) set
 }
 
 func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Delivery) settle.Outcome {
-	typed.Mark(d, &r.marker)
+	d.SetJobPolicy(&r.marker)
 	limit := r.limitAttempts(d)
 	once := limit == 1 && d.Attempt <= 2 && !r.takesTx && record.HasLease(d.Native)
 	var spent error
@@ -84,5 +84,5 @@ func (p *policy) workOutcome(ctx context.Context, d *settle.Delivery, err error)
 
 // errorOutcome converts the error of a handler or a step.
 func (p *policy) errorOutcome(d *settle.Delivery, err error) settle.Outcome {
-	return cmp.Or(p.backoff, typed.Backoff(d).(*settle.Backoff)).Outcome(d.Attempt, err)
+	return cmp.Or(p.backoff, new(d.Backoff())).Outcome(d.Attempt, err)
 }

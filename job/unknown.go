@@ -60,7 +60,7 @@ type unknownJob struct {
 
 // outcome snoozes d, or dead-letters it if its grace is over.
 func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.Outcome {
-	typed.Mark(d, &unknownMarker)
+	d.SetJobPolicy(&unknownMarker)
 	if grace = max(cmp.Or(grace, defaultGrace), 0); grace > 0 {
 		snooze := settle.Snooze(min(grace/10, longestSnooze))
 		over, first := u.see(d, grace, snooze.Delay())

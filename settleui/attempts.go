@@ -3,7 +3,6 @@ package settleui
 import (
 	"context"
 
-	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -25,11 +24,8 @@ func (l attemptLimits) of(q queue, jobType string) int {
 	if n := l.reported.MaxAttempts(q.Label, jobType); n > 0 || q.sub == nil {
 		return n
 	}
-	limit, types := typed.AttemptLimits(q.sub)
-	own := control.WorkerQueue{Name: q.Label, MaxAttempts: limit}
-	if types != nil {
-		own.TypeAttempts = types()
-	}
+	own := control.WorkerQueue{Name: q.Label}
+	own.MaxAttempts, own.TypeAttempts = q.sub.AttemptLimits()
 	local := control.Fleet{Workers: []control.Worker{{Queues: []control.WorkerQueue{own}}}}
 	return local.MaxAttempts(q.Label, jobType)
 }

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage/stored"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -100,7 +99,7 @@ func scheduleRows(ctx context.Context, s *schedule.Scheduler) (rows []scheduleRo
 // checkSchedules finds the overdue entries and stored schedules.
 func (h *handler) checkSchedules(ctx context.Context, f *findings) {
 	for _, scheduler := range h.options.Schedulers {
-		late, err := symptom.LateEntries(ctx, scheduler)
+		late, err := scheduler.Overdue(ctx)
 		f.fail("The schedules", err)
 		f.overdue = append(f.overdue, late...)
 	}

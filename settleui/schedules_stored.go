@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -31,9 +31,9 @@ func storeTable(s *schedule.Store) string {
 
 // stores returns the stores of the runtime and of the options, one for each table.
 func (h *handler) stores() (all []shownStore) {
-	var services []any
+	var services []settle.Service
 	if h.rt != nil {
-		_, services = symptom.Running(h.rt)
+		services = h.rt.AddedServices()
 	}
 	var candidates []*schedule.Store
 	for _, service := range services {

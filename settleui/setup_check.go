@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
@@ -59,9 +60,9 @@ func (c *setupCheck) Findings(running context.Context) []symptom.Finding {
 
 // idleSchedules returns the entries of Options.Schedulers that neither this process nor another runs.
 func (h *handler) idleSchedules(ctx context.Context) (found []symptom.Finding, err error) {
-	_, services := symptom.Running(h.rt)
+	services := h.rt.AddedServices()
 	for _, scheduler := range h.options.Schedulers {
-		if slices.Contains(services, any(scheduler)) {
+		if slices.Contains(services, settle.Service(scheduler)) {
 			continue
 		}
 		rows, err := scheduleRows(ctx, scheduler)

@@ -10,7 +10,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/missing"
-	"github.com/settlemq/settle/internal/typed"
 )
 
 var errNacked = errors.New("settlewatermill: the handler called Nack")
@@ -69,7 +68,7 @@ func publishOutput(d *settle.Delivery, publisher message.Publisher, topic string
 	if err == nil {
 		return nil
 	}
-	if d.Attempt > 0 && typed.AttemptLimit(d) > 0 {
+	if d.Attempt > 0 && d.AttemptLimit() > 0 {
 		err = temporaryIfMissing(err, len(output))
 	}
 	return fmt.Errorf("settlewatermill: publishing the handler's messages to %q: %w", topic, err)

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/internal/triage/stored"
 	"github.com/settlemq/settle/sqlq"
@@ -138,7 +137,7 @@ func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport
 		}
 	}
 	for _, scheduler := range found.Schedulers {
-		late, err := symptom.LateEntries(ctx, scheduler)
+		late, err := scheduler.Overdue(ctx)
 		r.fail(err)
 		r.facts.Late = append(r.facts.Late, late...)
 	}

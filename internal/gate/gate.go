@@ -40,15 +40,6 @@ type Member[D any] struct {
 	Load func() (busy int, breaker bool)
 }
 
-// Report makes a settle.Control report a *settle.Runtime until stop is called. Package sqlq/control
-// sets it during initialization.
-var Report = func(ctx context.Context, control, runtime any) (stop func()) { return func() {} }
-
-// Share returns a JSON document that one process at a time builds for all that pass the same key to a
-// *control.Control. It fails while there is no recent document. Package sqlq/control sets Share during
-// initialization.
-var Share func(ctx context.Context, control any, key string, build func() (any, error)) ([]byte, error)
-
 // Settled is the final result of a delivery.
 type Settled struct {
 	Type     string

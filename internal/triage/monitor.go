@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
@@ -56,7 +55,7 @@ type Monitor struct {
 // Problems returns the current list, which is empty unless the runtime runs. Without Runtime.Control, it
 // has the problems of this process and does no I/O.
 func (m *Monitor) Problems(ctx context.Context) (all []Problem) {
-	running, _ := symptom.Running(m.Runtime)
+	running := m.Runtime.RunContext()
 	if running == nil || running.Err() != nil || m.Runtime.Attention.Disabled {
 		return nil
 	}
@@ -113,7 +112,7 @@ func (m *Monitor) refresh(running context.Context, ctl *control.Control) <-chan 
 }
 
 func (m *Monitor) read(ctx context.Context, ctl *control.Control) (list []Problem, err error) {
-	document, err := gate.Share(ctx, ctl, m.scope(), func() (any, error) {
+	document, err := ctl.ShareProblems(ctx, m.scope(), func() (any, error) {
 		f, err := Build(ctx, ctl, Facts{Runtime: m.Runtime, Survey: true})
 		return problemsOf(f.Attention), err
 	})
@@ -128,7 +127,9 @@ func (m *Monitor) read(ctx context.Context, ctl *control.Control) (list []Proble
 func (m *Monitor) scope() string {
 	tables, _, _ := tablesOf(m.Runtime)
 	names := slices.Collect(maps.Keys(tables))
-	names = slices.AppendSeq(names, maps.Keys(symptom.Schedulers(m.Runtime)))
+	for _, s := range symptom.Schedulers(m.Runtime.AddedServices()) {
+		names = append(names, s.Name())
+	}
 	slices.Sort(names)
-	return strings.Join(names, "\n")
+	return strings.Join(slices.Compact(names), "\n")
 }

@@ -32,9 +32,8 @@ func surveyRuntime(ctx context.Context, ctl *control.Control, facts Facts, f con
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	s := survey{depths: make(map[string]settle.Depth)}
-	_, services := symptom.Running(facts.Runtime)
-	for _, service := range services {
-		late, err := symptom.LateEntries(ctx, service)
+	for _, scheduler := range symptom.Schedulers(facts.Runtime.AddedServices()) {
+		late, err := scheduler.Overdue(ctx)
 		s.fail("schedules", err)
 		s.late = append(s.late, late...)
 	}

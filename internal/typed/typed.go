@@ -20,18 +20,3 @@ type Policy struct {
 
 // Types returns the job types of a router, each with its job.MaxAttempts or 0.
 type Types func() map[string]int
-
-// AttemptLimits returns the limits that apply to a *settle.Subscription: Options.MaxAttempts, and the
-// types of its router, if one is known. Package settle sets it during initialization.
-var AttemptLimits func(subscription any) (int, Types)
-
-// Mark attaches p to a *settle.Delivery. Package settle sets it during initialization.
-var Mark func(delivery any, p *Policy)
-
-// AttemptLimit returns Options.MaxAttempts for a *settle.Delivery, or the higher limit of its type. It
-// returns 0 without Options.MaxAttempts, and outside a runtime. Package settle sets it during initialization.
-var AttemptLimit func(delivery any) int
-
-// Backoff returns Options.Backoff for a *settle.Delivery, as a *settle.Backoff that is never nil.
-// Package settle sets it during initialization.
-var Backoff func(delivery any) any

@@ -93,11 +93,7 @@ func (g *queueGate) describe() WorkerQueue {
 	q.Unhandled = slices.Sorted(maps.Keys(a.unhandled))
 	types := a.types
 	a.mu.Unlock()
-	limit, registered := typed.AttemptLimits(g.subscription())
-	q.MaxAttempts = limit
-	if types == nil {
-		types = registered
-	}
+	q.MaxAttempts, q.TypeAttempts = g.subscription().AttemptLimits()
 	if types != nil {
 		q.TypeAttempts = types()
 		q.Types = slices.AppendSeq([]string{}, maps.Keys(q.TypeAttempts)) // nil would mean any type

@@ -14,7 +14,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/throttle"
@@ -33,18 +32,6 @@ const (
 	keepLost      = time.Hour
 	keepStopped   = 10 * time.Minute
 )
-
-func init() {
-	gate.Report = func(ctx context.Context, control, runtime any) (stop func()) {
-		type reporting interface {
-			watchRuntime(context.Context, *settle.Runtime) func()
-		}
-		if c, ok := control.(reporting); ok {
-			return c.watchRuntime(ctx, runtime.(*settle.Runtime))
-		}
-		return func() {}
-	}
-}
 
 // reports runs one reporter for all runtimes and watchers of a Control.
 type reports struct {

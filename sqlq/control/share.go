@@ -6,7 +6,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -20,12 +19,6 @@ const (
 	rebuildAfter   = 15 * time.Second
 	keepProblems   = 2 * time.Minute // an older list is not used
 )
-
-func init() {
-	gate.Share = func(ctx context.Context, control any, key string, build func() (any, error)) ([]byte, error) {
-		return control.(*Control).share(ctx, digest(key), build)
-	}
-}
 
 // sharedList is the document of a row under problemsParent. Its times are in microseconds.
 type sharedList struct {
@@ -44,10 +37,13 @@ func (l sharedList) result() ([]byte, error) {
 
 var shareTask = outage.Task{Name: "sharing the list of problems", Effect: "each process builds the list for its own metrics"}
 
-func (c *Control) share(ctx context.Context, id string, build func() (any, error)) ([]byte, error) {
+// ShareProblems returns the JSON of a list of problems that one process at a time builds for all that pass
+// the same key. It fails while there is no recent list. Package settleotel uses it for its metrics.
+func (c *Control) ShareProblems(ctx context.Context, key string, build func() (any, error)) ([]byte, error) {
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
+	id := digest(key)
 	ctx = database.Line(c.store.DB).As(ctx, admission.Call{Class: admission.Chore, Table: c.store.Name}) // build needs slots of its own
 	snap, err := c.store.read(ctx, problemsParent, id)
 	if err != nil {

@@ -12,11 +12,11 @@ func TestShare_FailsInEveryProcessOnceTheListIsTooOld(t *testing.T) {
 		builds := func() (any, error) { return []string{"growing"}, nil }
 		fails := func() (any, error) { return nil, assert.AnError }
 		afterAnotherHasFailed := func() ([]byte, error) {
-			_, err := f.ctl.share(t.Context(), "id", fails)
+			_, err := f.ctl.ShareProblems(t.Context(), "id", fails)
 			require.ErrorIs(t, err, assert.AnError)
-			return f.ctl.share(t.Context(), "id", builds)
+			return f.ctl.ShareProblems(t.Context(), "id", builds)
 		}
-		_, err := f.ctl.share(t.Context(), "id", builds)
+		_, err := f.ctl.ShareProblems(t.Context(), "id", builds)
 		require.NoError(t, err)
 
 		f.advance(2 * rebuildAfter)

@@ -44,8 +44,8 @@ func AttentionOf(rt *settle.Runtime) (all []Attention) {
 	return all
 }
 
-// watchRuntime reports the symptoms and services of rt until stop is called. ctx is that of Run.
-func (c *Control) watchRuntime(ctx context.Context, rt *settle.Runtime) (stop func()) {
+// ReportRuntime implements [settle.Control].
+func (c *Control) ReportRuntime(ctx context.Context, rt *settle.Runtime) (stop func()) {
 	c.reports.runtimes.Store(rt, watchedRuntime{symptom.NewReporter(ctx), rt.Attention.Disabled})
 	release := c.hold(ctx, nil)
 	return func() {
@@ -73,12 +73,11 @@ func (r *reporter) describeRuntimes() {
 		}
 		rt := key.(*settle.Runtime)
 		w.Attention = append(w.Attention, AttentionOf(rt)...)
-		schedulers := symptom.Schedulers(rt)
-		for _, s := range rt.Services() {
-			if entries, ok := schedulers[s.Source]; ok && entries == 0 {
+		for _, s := range rt.AddedServices() {
+			if scheduler, ok := s.(symptom.Scheduler); ok && scheduler.Len() == 0 {
 				continue // every app runs one, and it replaces no scheduler that has stopped
 			}
-			w.Services = append(w.Services, s.Source)
+			w.Services = append(w.Services, s.Name())
 		}
 		for _, sub := range rt.Subscriptions() {
 			if name := symptom.RetentionName(sub.Status().Source); slices.Contains(w.Services, name) {

@@ -18,28 +18,13 @@ import (
 
 // This file finds the rows that no scheduler advances, and deletes those of retired entries.
 
-func init() {
-	symptom.Schedulers = countEntries
-	symptom.LateEntries = func(ctx context.Context, service any) ([]symptom.LateEntry, error) {
-		if s, ok := service.(*Scheduler); ok {
-			return s.lateEntries(ctx)
-		}
-		return nil, nil
-	}
-}
+var _ symptom.Scheduler = (*Scheduler)(nil)
 
-// countEntries implements [symptom.Schedulers].
-func countEntries(runtime any) map[string]int {
-	counts := make(map[string]int)
-	_, services := symptom.Running(runtime)
-	for _, service := range services {
-		if s, ok := service.(*Scheduler); ok {
-			s.mu.Lock()
-			counts[s.Name()] += len(s.Entries)
-			s.mu.Unlock()
-		}
-	}
-	return counts
+// Len returns the number of entries. It is safe for concurrent use with Add and Remove.
+func (s *Scheduler) Len() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.Entries)
 }
 
 // storedEntry is a row of the table.
@@ -76,8 +61,9 @@ func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err erro
 	return all, nil
 }
 
-// lateEntries returns the overdue rows, except those that entries left behind when they got other times.
-func (s *Scheduler) lateEntries(ctx context.Context) (late []symptom.LateEntry, err error) {
+// Overdue returns the entries of the table that the list of problems reports as overdue. It leaves out the
+// rows that entries left behind when they got other times.
+func (s *Scheduler) Overdue(ctx context.Context) (late []symptom.LateEntry, err error) {
 	r, err := s.settings()
 	if err != nil {
 		return nil, err
