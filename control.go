@@ -3,6 +3,7 @@ package settle
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
@@ -109,15 +110,24 @@ func (s *session) describeToGate() {
 	s.sub.gate.Use(described)
 }
 
-// sharedDepth returns the backlog that another process has read, if ctx allows that.
-func (sub *Subscription) sharedDepth(ctx context.Context) (Depth, bool) {
-	request := gate.DepthRequestOf(ctx)
+// DepthReading is a [Depth] and its age. The times are by the clock of this process.
+type DepthReading struct {
+	Depth
+	Taken   time.Time // when it was read
+	Counted time.Time // when its oldest count was taken, if another process had that one cached; otherwise zero
+}
+
+// RecentDepth is like [Subscription.Depth], but returns the backlog that another process has recorded
+// through Runtime.Control within maxAge, if there is one. Replicas then do not repeat each other's counts.
+func (sub *Subscription) RecentDepth(ctx context.Context, maxAge time.Duration) (DepthReading, error) {
 	sub.mu.Lock()
 	g := sub.gate
 	sub.mu.Unlock()
-	if request == nil || g == nil {
-		return Depth{}, false
+	if g != nil {
+		if r, ok := g.SharedDepth(sub.rt.values().AddTo(ctx), maxAge); ok {
+			return DepthReading{Depth(r.Counts), r.Taken, r.Counted}, nil
+		}
 	}
-	counts, ok := g.SharedDepth(ctx, request)
-	return Depth(counts), ok
+	depth, err := sub.Depth(ctx)
+	return DepthReading{Depth: depth, Taken: time.Now()}, err
 }

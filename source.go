@@ -452,11 +452,7 @@ func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
 	if !ok {
 		return Depth{}, fmt.Errorf("%s: the source does not report its depth: %w", sub.name, errors.ErrUnsupported)
 	}
-	ctx = sub.rt.values().AddTo(ctx)
-	if depth, ok := sub.sharedDepth(ctx); ok {
-		return depth, nil
-	}
-	return source.Depth(ctx, sub.DeadLetter())
+	return source.Depth(sub.rt.values().AddTo(ctx), sub.DeadLetter())
 }
 
 // Source returns the source that was passed to Handle.

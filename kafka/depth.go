@@ -25,10 +25,26 @@ var _ settle.DepthSource = (*Subscription)(nil)
 // Without the Read permission on the dead-letter topic's companion, NAME.removed, Dead is nil and a
 // warning is logged.
 func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	return s.depth(ctx, deadLetter, s.groupDepth)
+}
+
+// DetailedDepth is the slower form of Depth that the settle command and the web UI use. It adds Age, and
+// divides Unsettled into Delayed and Ready, which includes the records in flight.
+func (s *Subscription) DetailedDepth(ctx context.Context, deadLetter string) (d settle.Depth, details backlog.Details, err error) {
+	d, err = s.depth(ctx, deadLetter, func(ctx context.Context) (settle.Depth, error) {
+		d, err := s.detailedDepth(ctx, &details)
+		details.Missing = errors.Is(err, kerr.UnknownTopicOrPartition)
+		return d, err
+	})
+	return d, details, err
+}
+
+// depth adds the dead letters to the result of readGroup.
+func (s *Subscription) depth(ctx context.Context, deadLetter string, readGroup func(context.Context) (settle.Depth, error)) (settle.Depth, error) {
 	if err := s.Check(settle.Registration{DeadLetter: deadLetter}); err != nil {
 		return settle.Depth{}, err
 	}
-	d, err := s.groupDepth(ctx)
+	d, err := readGroup(ctx)
 	if err != nil || deadLetter == "" {
 		return d, err
 	}
@@ -47,11 +63,6 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 
 // groupDepth returns the depth without the dead letters.
 func (s *Subscription) groupDepth(ctx context.Context) (settle.Depth, error) {
-	if details := backlog.Requested(ctx); details != nil {
-		d, err := s.detailedDepth(ctx, details)
-		details.Missing = errors.Is(err, kerr.UnknownTopicOrPartition)
-		return d, err
-	}
 	n, err := s.countUnfinished(ctx)
 	switch {
 	case err != nil:

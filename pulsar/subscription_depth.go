@@ -22,6 +22,17 @@ var _ settle.DepthSource = (*Subscription)(nil)
 // would disturb the consumers. Dead is unknown while a consumer of another type than Shared is
 // connected to the dead-letter subscription.
 func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	return s.depth(ctx, deadLetter, nil)
+}
+
+// DetailedDepth is the slower form of Depth that the settle command and the web UI use. It adds Age.
+func (s *Subscription) DetailedDepth(ctx context.Context, deadLetter string) (d settle.Depth, details backlog.Details, err error) {
+	d, err = s.depth(ctx, deadLetter, &details)
+	return d, details, err
+}
+
+// depth reads the backlog. Unless details is nil, it also fills in those and the age.
+func (s *Subscription) depth(ctx context.Context, deadLetter string, details *backlog.Details) (settle.Depth, error) {
 	var d settle.Depth
 	set := &settings{Subscription: s}
 	if err := set.check(); err != nil {
@@ -47,7 +58,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 		default:
 			d.Unsettled = found.count
 		}
-		if details := backlog.Requested(ctx); details != nil {
+		if details != nil {
 			details.Missing = found.missing
 			if d.Unsettled != nil {
 				d.Age = s.Broker.oldestAge(ctx, found.first)

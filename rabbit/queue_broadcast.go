@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backlog"
 )
 
 // BroadcastQueue is a source that gives every instance of a service its own copy of each message
@@ -161,11 +162,17 @@ func (q *BroadcastQueue) deleteAfter(done <-chan struct{}) {
 
 // Depth implements [settle.DepthSource] for this instance's queue. It fails while there is none.
 func (q *BroadcastQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	d, _, err := q.DetailedDepth(ctx, deadLetter)
+	return d, err
+}
+
+// DetailedDepth is like Depth, with the further figures that the settle command and the web UI show.
+func (q *BroadcastQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backlog.Details, error) {
 	q.mu.Lock()
 	name := q.queue
 	q.mu.Unlock()
 	if name == "" {
-		return settle.Depth{}, fmt.Errorf("%s: the queue exists only while its subscription runs", q.Name())
+		return settle.Depth{}, backlog.Details{}, fmt.Errorf("%s: the queue exists only while its subscription runs", q.Name())
 	}
 	return depth(ctx, q.Broker, name, deadLetter, nil, nil)
 }

@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -15,6 +14,12 @@ import (
 // and its dead-letter queue. Ready includes the interrupted messages in "<queue>.suspects". AMQP does
 // not expose unacknowledged messages or ages.
 func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	d, _, err := q.DetailedDepth(ctx, deadLetter)
+	return d, err
+}
+
+// DetailedDepth is like Depth, with the further figures that the settle command and the web UI show.
+func (q *ClassicQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backlog.Details, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay, &q.state)
 }
 
@@ -23,21 +28,26 @@ func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Dep
 // not expose unacknowledged messages or ages. The server reports a quorum queue as empty if the queue
 // is too busy to respond within 250 ms.
 func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	d, _, err := q.DetailedDepth(ctx, deadLetter)
+	return d, err
+}
+
+// DetailedDepth is like Depth, with the further figures that the settle command and the web UI show.
+func (q *QuorumQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backlog.Details, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay, &q.state)
 }
 
 // depth reads the depth of a queue. source is nil if the queue cannot have a crash queue.
-func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay, source *sourceState) (d settle.Depth, err error) {
+func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay, source *sourceState) (d settle.Depth, details backlog.Details, err error) {
 	if b == nil {
-		return d, &settle.ConfigError{Source: queueName(queue), Setting: "Broker", Reason: "is nil", Fix: "set it to the result of rabbit.New"}
+		return d, details, &settle.ConfigError{Source: queueName(queue), Setting: "Broker", Reason: "is nil", Fix: "set it to the result of rabbit.New"}
 	}
 	at := b.declarer(b.consuming)
 	defer at.close()
-	details := cmp.Or(backlog.Requested(ctx), new(backlog.Details))
 	state, err := queueState(ctx, at.do, queue)
 	if err != nil {
 		details.Missing = isCode(err, amqp.NotFound) && reMissing.MatchString(err.Error()) // not if its node is down
-		return d, declareError(queueName(queue), "reading its depth", err)
+		return d, details, declareError(queueName(queue), "reading its depth", err)
 	}
 	details.Consumers = &state.Consumers
 	details.Risks = b.riskReader(queue, deadLetter)
@@ -54,12 +64,12 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		case err == nil, isCode(err, amqp.NotFound):
 			d.Delayed = &n
 		case !isQueueDown(err): // otherwise only this count is unknown
-			return d, declareError(queueName(queue), "reading the depth of its wait queue", err)
+			return d, details, declareError(queueName(queue), "reading the depth of its wait queue", err)
 		}
 	}
 	if l, ok := asLevels(delay); ok {
 		if d.Delayed, err = l.depth(ctx, at, queue); err != nil {
-			return d, declareError(queueName(queue), "reading the depth of its wait queues", err)
+			return d, details, declareError(queueName(queue), "reading the depth of its wait queues", err)
 		}
 	}
 	if deadLetter != "" {
@@ -68,18 +78,18 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		case err == nil, isCode(err, amqp.NotFound):
 			d.Dead = &n
 		case !isQueueDown(err):
-			return d, declareError(queueName(queue), "reading the depth of its dead-letter queue", err)
+			return d, details, declareError(queueName(queue), "reading the depth of its dead-letter queue", err)
 		}
 	}
 	if source == nil {
-		return d, nil
+		return d, details, nil
 	}
 	suspects, err := source.suspects(ctx, at, queue)
 	if err != nil && !isQueueDown(err) {
-		return d, declareError(queueName(queue), "reading the number of its interrupted messages", err)
+		return d, details, declareError(queueName(queue), "reading the number of its interrupted messages", err)
 	}
 	*d.Ready += suspects
-	return d, nil
+	return d, details, nil
 }
 
 // crashQueueRecheck is how long Depth assumes that a missing crash queue stays missing. The server

@@ -13,7 +13,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 )
 
@@ -29,7 +28,7 @@ const (
 // depthQuery reads the depth of one queue. Each collection works on a copy, which holds the result.
 type depthQuery struct {
 	place *place
-	read  func(context.Context) (settle.Depth, error)
+	read  func(ctx context.Context, maxAge time.Duration) (settle.DepthReading, error)
 
 	depthResult
 }
@@ -51,7 +50,10 @@ func (t *Telemetry) Depth(p settle.Place, ask func(context.Context) (settle.Dept
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if own := t.queues.of(p, settle.Server{}); own.series == own {
-		t.depths = append(t.depths, depthQuery{place: own, read: ask})
+		t.depths = append(t.depths, depthQuery{place: own, read: func(ctx context.Context, _ time.Duration) (settle.DepthReading, error) {
+			depth, err := ask(ctx)
+			return settle.DepthReading{Depth: depth, Taken: time.Now()}, err
+		}})
 	}
 }
 
@@ -104,7 +106,7 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 			order = append(order, p)
 			addCounts(&sums[p].Counts, p.removed)
 			if p == own && now.State != settle.StateOpening && now.State != settle.StateEnded {
-				depths = append(depths, depthQuery{place: p, read: sub.Depth})
+				depths = append(depths, depthQuery{place: p, read: sub.RecentDepth})
 			}
 		}
 		sums[p].add(now)
@@ -205,8 +207,8 @@ func (t *Telemetry) readDepths(ctx context.Context, depths []depthQuery) {
 	for i := range depths {
 		d := &depths[i]
 		queries.Go(func() {
-			d.depthResult = d.place.depth.get(limited, func(query context.Context) (settle.Depth, error) {
-				depth, err := d.read(query)
+			d.depthResult = d.place.depth.get(limited, func(query context.Context) (settle.DepthReading, error) {
+				depth, err := d.read(query, depthAge)
 				d.place.depthCheck.Record(ctx, t.queues.logger.With("queue", d.place.name), depthTask, err)
 				return depth, err
 			})
@@ -245,15 +247,14 @@ type depthCache struct {
 	last depthResult
 }
 
-func (l *depthCache) get(ctx context.Context, read func(context.Context) (settle.Depth, error)) depthResult {
+func (l *depthCache) get(ctx context.Context, read func(context.Context) (settle.DepthReading, error)) depthResult {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.at.IsZero() || time.Since(l.at) >= depthAge {
 		ctx, usage := countcache.Allow(ctx)
-		shared := gate.DepthRequest{MaxAge: depthAge}
-		l.last.result, l.last.err = read(gate.WithDepthRequest(ctx, &shared))
-		l.last.counted = cmp.Or(shared.Counted, usage.Oldest())
-		l.at = cmp.Or(shared.Taken, time.Now())
+		reading, err := read(ctx)
+		l.last = depthResult{reading.Depth, cmp.Or(reading.Counted, usage.Oldest()), err}
+		l.at = reading.Taken
 	}
 	return l.last
 }

@@ -26,13 +26,15 @@ type brokerQueue struct {
 	err     error
 }
 
-func (q *brokerQueue) Depth(ctx context.Context, _ string) (settle.Depth, error) {
-	details := backlog.Requested(ctx)
-	if q.err != nil || details == nil {
-		return settle.Depth{Unsettled: new(999)}, q.err
+func (q *brokerQueue) Depth(context.Context, string) (settle.Depth, error) {
+	return settle.Depth{Unsettled: new(999)}, q.err
+}
+
+func (q *brokerQueue) DetailedDepth(context.Context, string) (settle.Depth, backlog.Details, error) {
+	if q.err != nil {
+		return settle.Depth{}, backlog.Details{}, q.err
 	}
-	*details = q.details
-	return q.depth(), nil
+	return q.depth(), q.details, nil
 }
 
 func sourcesOf(q *brokerQueue) func(context.Context) ([]control.Watched, error) {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -62,10 +61,10 @@ func TestPolledDepth_UsesTheSampleOfAnotherProcess(t *testing.T) {
 					return sub
 				}
 				depth := func(sub *settle.Subscription, maxAge time.Duration) settle.Depth {
-					d, err := sub.Depth(gate.WithDepthRequest(t.Context(), &gate.DepthRequest{MaxAge: maxAge}))
+					d, err := sub.RecentDepth(t.Context(), maxAge)
 					require.NoError(t, err)
 					d.Age = nil // it grows
-					return d
+					return d.Depth
 				}
 				require.NoError(t, q.Publish(t.Context(), settle.Message{}, settle.Message{}, settle.Message{Delay: time.Hour}))
 				first := start()

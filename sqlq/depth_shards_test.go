@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -49,7 +48,7 @@ func TestPolledDepth_IgnoresTheSampleOfAnotherShard(t *testing.T) {
 				sub := start(second)
 				time.Sleep(time.Second)
 
-				depth, err := sub.Depth(gate.WithDepthRequest(t.Context(), &gate.DepthRequest{MaxAge: time.Hour}))
+				depth, err := sub.RecentDepth(t.Context(), time.Hour)
 				require.NoError(t, err)
 				assert.Equal(t, 1, *depth.Ready)
 			})

@@ -1,5 +1,5 @@
 // Package backlog asks a source for figures that cost more than a plain call of Depth, or that
-// [settle.Depth] has no field for. The request travels in the context, so it passes through wrappers.
+// [settle.Depth] has no field for.
 package backlog
 
 import (
@@ -24,18 +24,24 @@ type Risk struct {
 	Text string // begins with Name, and has the effect and the fix
 }
 
-type key struct{}
-
-// Read is like source.Depth, but also returns the details. Kafka and Pulsar add Age, and Kafka
-// divides Unsettled into Delayed and Ready, which includes the records in flight.
-func Read(ctx context.Context, source settle.DepthSource, deadLetter string) (settle.Depth, Details, error) {
-	var details Details
-	depth, err := source.Depth(context.WithValue(ctx, key{}, &details), deadLetter)
-	return depth, details, err
+// Source is a source that has details.
+type Source interface {
+	// DetailedDepth is like Depth, but also returns the details. Kafka and Pulsar add Age, and Kafka
+	// divides Unsettled into Delayed and Ready, which includes the records in flight.
+	DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, Details, error)
 }
 
-// Requested returns the details that Depth should fill in before it returns, or nil.
-func Requested(ctx context.Context) *Details {
-	details, _ := ctx.Value(key{}).(*Details)
-	return details
+// Read calls DetailedDepth of source or of the source that it wraps, or else Depth.
+func Read(ctx context.Context, source settle.DepthSource, deadLetter string) (settle.Depth, Details, error) {
+	for inner := settle.Source(source); ; {
+		switch s := inner.(type) {
+		case Source:
+			return s.DetailedDepth(ctx, deadLetter)
+		case interface{ Unwrap() settle.Source }:
+			inner = s.Unwrap()
+		default:
+			depth, err := source.Depth(ctx, deadLetter)
+			return depth, Details{}, err
+		}
+	}
 }

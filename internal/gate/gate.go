@@ -77,10 +77,16 @@ type Gate[D any] interface {
 	Status() Status
 	// Count adds a delivery to the next report.
 	Count(Settled)
-	// SharedDepth returns the backlog that another process has recorded, if it meets the request.
-	SharedDepth(context.Context, *DepthRequest) (symptom.Counts, bool)
+	// SharedDepth returns the backlog that another process has recorded within maxAge.
+	SharedDepth(ctx context.Context, maxAge time.Duration) (Reading, bool)
 	// Close returns the unused permits.
 	Close()
+}
+
+// Reading is settle.DepthReading.
+type Reading struct {
+	symptom.Counts
+	Taken, Counted time.Time
 }
 
 // Pass holds the permits of one worker. It is not safe for concurrent use.

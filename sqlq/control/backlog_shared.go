@@ -72,12 +72,12 @@ func (s *store) countedRows(ctx context.Context, source any, deadLetter string) 
 
 // SharedDepth implements [gate.Gate]. It ignores the samples of this process, so the metrics of a single
 // process are current.
-func (g *queueGate) SharedDepth(ctx context.Context, request *gate.DepthRequest) (symptom.Counts, bool) {
+func (g *queueGate) SharedDepth(ctx context.Context, maxAge time.Duration) (gate.Reading, bool) {
 	c := g.control
 	sub := g.subscription()
 	rows := c.store.countedRows(ctx, sub.Source(), sub.DeadLetter())
 	if rows == "" {
-		return symptom.Counts{}, false
+		return gate.Reading{}, false
 	}
 	s := c.latestSample(ctx, g.member.Queue)
 	c.reports.mu.Lock()
@@ -85,21 +85,20 @@ func (g *queueGate) SharedDepth(ctx context.Context, request *gate.DepthRequest)
 	c.reports.mu.Unlock()
 	now := c.store.now()
 	lacksDead := s.Dead == nil && sub.DeadLetter() != ""
-	if s.Shared == nil || s.Shared.Of != rows || own || lacksDead || now.Sub(s.At).Abs() >= request.MaxAge {
-		return symptom.Counts{}, false
+	if s.Shared == nil || s.Shared.Of != rows || own || lacksDead || now.Sub(s.At).Abs() >= maxAge {
+		return gate.Reading{}, false
 	}
-	request.Taken = time.Now().Add(s.At.Sub(now))
+	r := gate.Reading{Counts: symptom.Counts{Delayed: s.Shared.Delayed, Dead: s.Dead, Age: s.Age}, Taken: time.Now().Add(s.At.Sub(now))}
 	if !s.Shared.Counted.IsZero() {
-		request.Counted = time.Now().Add(s.Shared.Counted.Sub(now))
+		r.Counted = time.Now().Add(s.Shared.Counted.Sub(now))
 	}
-	counts := symptom.Counts{Delayed: s.Shared.Delayed, Dead: s.Dead, Age: s.Age}
 	if s.Depth.Inexact {
-		counts.Unsettled = s.Backlog
+		r.Unsettled = s.Backlog
 	} else {
-		counts.Ready = s.Backlog
-		counts.InWork = &s.Depth.Running
+		r.Ready = s.Backlog
+		r.InWork = &s.Depth.Running
 	}
-	return counts, true
+	return r, true
 }
 
 // latestSamples is the last read of the history for [queueGate.SharedDepth].
