@@ -101,25 +101,9 @@ const (
 	SeverityInfo    Severity = "info"    // it may be intended, and fails no check
 )
 
-// SymptomKind is the type of a [Symptom]. Later releases may add kinds. docs/problems.md has the
-// condition and the remedy of each.
-type SymptomKind string
-
-// The kinds of symptom.
-const (
-	SymptomFailing      SymptomKind = "failing"        // the subscription cannot receive
-	SymptomStalled      SymptomKind = "stalled"        // due messages do not move
-	SymptomHung         SymptomKind = "hung"           // handlers do not return
-	SymptomUnsettled    SymptomKind = "unsettled"      // acks, retries or dead letters cannot be stored
-	SymptomFailingJobs  SymptomKind = "failing-jobs"   // attempts keep failing
-	SymptomUnhandled    SymptomKind = "unhandled-type" // a router has no handler for a job type
-	SymptomLooping      SymptomKind = "looping"        // messages are snoozed or released in a tight loop
-	SymptomDropping     SymptomKind = "dropping"       // nearly all messages are dropped or expire
-	SymptomService      SymptomKind = "service"        // background work fails or hangs
-	SymptomStalledBatch SymptomKind = "stalled-batch"  // a job batch does not finish
-	SymptomSnoozing     SymptomKind = "snoozing"       // the messages of a type are snoozed, and none completes
-	SymptomUnchecked    SymptomKind = "unchecked"      // the backlog cannot be read
-)
+// SymptomKind is the type of a [Symptom] or of another problem, such as "stalled". docs/problems.md lists
+// the kinds, each with its condition and its remedy. Later releases may add kinds.
+type SymptomKind = symptom.Kind
 
 // Symptoms returns what needs attention in this process, as of a check within the last 15 s. The
 // runtime also logs each symptom above SeverityInfo every 5 minutes, and Runtime.Control and package
@@ -223,7 +207,7 @@ func (e *execution) serviceSymptoms() (all []Symptom) {
 	for _, s := range symptomsOf(found, nil) {
 		limits := e.attention
 		i := slices.IndexFunc(subs, func(sub *Subscription) bool { return sub.name == s.Source })
-		if i >= 0 && s.Kind != SymptomService && s.Kind != SymptomStalledBatch {
+		if i >= 0 && s.Kind != symptom.Service && s.Kind != symptom.Batch {
 			s.Subscription = subs[i]
 			limits = subs[i].Attention()
 		}
@@ -242,7 +226,7 @@ func (sub *Subscription) symptoms() []Symptom {
 		since := cmp.Or(sub.unavailableSince(status.Since), status.Since)
 		if time.Since(since) >= limits.After {
 			text := fmt.Sprintf("Receiving has failed for %v.", symptom.Elapsed(since, time.Now()))
-			found = append(found, symptom.Finding{Kind: string(SymptomFailing), Since: since, Text: text, Err: status.Err})
+			found = append(found, symptom.Finding{Kind: symptom.Failing, Since: since, Text: text, Err: status.Err})
 		}
 	}
 	if isClosed(sub.opened) { // so its workers exist
@@ -293,7 +277,7 @@ func symptomsOf(found []symptom.Finding, sub *Subscription) (all []Symptom) {
 			f.Source = sub.name
 		}
 		all = append(all, Symptom{
-			Kind: SymptomKind(f.Kind), Source: f.Source, Subscription: sub, Name: f.Name, MessageID: f.MessageID,
+			Kind: f.Kind, Source: f.Source, Subscription: sub, Name: f.Name, MessageID: f.MessageID,
 			Since: f.Since, Text: f.Text, Err: f.Err, Severity: symptom.SeverityOf(f.Kind, Severity(f.Severity)),
 		})
 	}

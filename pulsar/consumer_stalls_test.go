@@ -60,7 +60,7 @@ func TestStalledSubscription_IsListedWithTheRemedy(t *testing.T) {
 			var stall settle.Symptom
 			listed := func() bool {
 				all := rt.Symptoms()
-				i := slices.IndexFunc(all, func(s settle.Symptom) bool { return s.Kind == settle.SymptomStalled })
+				i := slices.IndexFunc(all, func(s settle.Symptom) bool { return s.Kind == symptom.Stalled })
 				if i >= 0 {
 					stall = all[i]
 				}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -43,7 +44,7 @@ func (h *handler) activity(s summary, f *fleet) (a activity) {
 	if recent.Completed+recent.Dropped+recent.Retried+recent.DeadLettered > 0 {
 		a.failureRate = recent.FailureRate()
 		a.FailureRate = percent(a.failureRate)
-		a.Failing = f.has(s.Label, control.AttentionFailingJobs) || f.has(s.Label, control.AttentionBreaker)
+		a.Failing = f.has(s.Label, symptom.FailingJobs) || f.has(s.Label, symptom.Breaker)
 	}
 	if len(points) < 2 {
 		return a

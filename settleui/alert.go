@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -42,11 +43,11 @@ func (h *handler) newAlert(ctx context.Context, a control.Attention, s summary) 
 		item.Job = address{View: "search", Queue: a.Queue, ID: a.MessageID}.String()
 	}
 	switch a.Kind {
-	case control.AttentionOverdue:
+	case symptom.Overdue:
 		item.Help = h.sectionLink("Schedules", address{View: "schedules"})
-	case control.AttentionStalledBatch:
+	case symptom.Batch:
 		item.Help = h.sectionLink("Stalled batch", address{View: "batches", ID: a.Name})
-	case control.AttentionService:
+	case symptom.Service:
 		item.Subject = cut(a.Name, 2*excerptSize)
 		item.Help = h.serviceLink(a.Name)
 	default:
@@ -99,16 +100,16 @@ func (h *handler) queueLink(ctx context.Context, a control.Attention, s summary)
 	if fitsFilter(a.Name) {
 		jobs.Type = a.Name
 	}
-	failing := a.Kind == control.AttentionFailingJobs || a.Kind == control.AttentionBreaker
+	failing := a.Kind == symptom.FailingJobs || a.Kind == symptom.Breaker
 	if s.jobs != nil {
 		jobs.State = string(triage.StateOfJobs(ctx, a, s.jobs, s.deadLetter))
 	}
 	switch kind := a.Kind; {
-	case kind == control.AttentionPaused, kind == control.AttentionLimited, kind == control.AttentionUncontrolled:
+	case kind == symptom.Paused, kind == symptom.Limited, kind == symptom.Uncontrolled:
 		return h.sectionLink("Pause and limits", address{View: "limits", Queue: a.Queue})
-	case kind == control.AttentionDeadLetters && s.deadLetter != "":
+	case kind == symptom.DeadLetters && s.deadLetter != "":
 		return pageLink{"Dead letters", s.DeadList()}
-	case kind == control.AttentionDeadLetters, kind == control.AttentionGrowing:
+	case kind == symptom.DeadLetters, kind == symptom.Growing:
 		return h.sectionLink("History", address{View: "history", Queue: a.Queue})
 	case failing && jobs.State == string(sqlq.JobRetrying):
 		jobs.Due = s.isBuiltIn()
@@ -116,11 +117,11 @@ func (h *handler) queueLink(ctx context.Context, a control.Attention, s summary)
 		return pageLink{"Retrying jobs", jobs.String()}
 	case jobs.State != "":
 		return pageLink{title(jobs.State) + " jobs", jobs.String()}
-	case kind == control.AttentionStalled && s.jobs != nil:
+	case kind == symptom.Stalled && s.jobs != nil:
 		return pageLink{"Ready jobs", s.listOf(sqlq.JobReady)}
-	case kind == control.AttentionLooping && s.jobs != nil && jobs.Type != "":
+	case kind == symptom.Looping && s.jobs != nil && jobs.Type != "":
 		return pageLink{"Jobs", address{View: "search", Queue: a.Queue, Type: jobs.Type}.String()}
-	case s.Partitions() != "" && (failing || kind == control.AttentionStalled || h.control() == nil):
+	case s.Partitions() != "" && (failing || kind == symptom.Stalled || h.control() == nil):
 		return pageLink{"Partitions", s.Partitions()}
 	case failing && s.IsBroker() && s.dead > 0:
 		return pageLink{"Dead letters", s.DeadList()}

@@ -112,7 +112,7 @@ func (v *overview) unchecked(rows []summary) (all []string) {
 	var unreported []string
 	for _, s := range rows {
 		hasWork := s.depth != settle.Depth{} && !symptom.Counts(s.depth).Depth(v.Now).Empty
-		if v.Known && hasWork && s.sub == nil && s.Health.Processes == 0 && !v.has(s.Label, control.AttentionNoWorkers) {
+		if v.Known && hasWork && s.sub == nil && s.Health.Processes == 0 && !v.has(s.Label, symptom.NoWorkers) {
 			unreported = append(unreported, s.Label)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -72,7 +73,7 @@ func (h *handler) buildReport(ctx context.Context, ctl *control.Control, counted
 func (f fleet) AlertLists() folded[alert] { return fold(f.Alerts) }
 
 // has reports whether a queue has an item of the given kind.
-func (f fleet) has(name string, kind control.AttentionKind) bool {
+func (f fleet) has(name string, kind settle.SymptomKind) bool {
 	return slices.ContainsFunc(f.Alerts, func(a alert) bool { return a.Queue == name && a.Kind == kind })
 }
 
@@ -90,7 +91,7 @@ func (f fleet) status(q control.Queue) *sharedPause {
 	}
 	switch {
 	case !f.Known:
-	case f.has(q.Name, control.AttentionStalled):
+	case f.has(q.Name, symptom.Stalled):
 		s.Class = "lost"
 		s.Text = "stalled"
 	case slices.ContainsFunc(f.Workers, consumes):
@@ -99,7 +100,7 @@ func (f fleet) status(q control.Queue) *sharedPause {
 	case f.health(q.Name).Processes > 0:
 		s.Class = "paused"
 		s.Text = "not consuming"
-	case f.has(q.Name, control.AttentionNoWorkers):
+	case f.has(q.Name, symptom.NoWorkers):
 		s.Class = "lost"
 		s.Text = "no live worker"
 	default: // the queue is empty, or a process that does not report is consuming it

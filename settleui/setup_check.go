@@ -70,7 +70,7 @@ func (h *handler) idleSchedules(ctx context.Context) (found []symptom.Finding, e
 			return nil, err
 		}
 		for _, row := range rows {
-			f := symptom.Finding{Kind: string(control.AttentionOverdue), Source: scheduler.Name(), Name: row.Name}
+			f := symptom.Finding{Kind: symptom.Overdue, Source: scheduler.Name(), Name: row.Name}
 			switch {
 			case row.Unstarted:
 				f.Text = "No scheduler has started the schedule " + row.Name + ". Pass its scheduler to Runtime.Add."
@@ -95,7 +95,7 @@ func (h *handler) uncontrolledQueues(ctx context.Context) (found []symptom.Findi
 	for _, q := range h.subscribed() {
 		if slices.ContainsFunc(shared, func(s control.Queue) bool { return s.Name == q.Label && (s.Paused || len(s.Limits) > 0) }) {
 			text := "This process ignores the queue's shared limit or pause. Use app.New with a database, or set Runtime.Control."
-			found = append(found, symptom.Finding{Kind: string(control.AttentionUncontrolled), Source: q.Name, Text: text})
+			found = append(found, symptom.Finding{Kind: symptom.Uncontrolled, Source: q.Name, Text: text})
 		}
 	}
 	return found, err

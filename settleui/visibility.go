@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -179,15 +180,15 @@ func (v visibility) fleet(f *control.Fleet) {
 func (v visibility) problemText(a control.Attention) string {
 	seesLimits := v.Keys && v.Headers
 	switch a.Kind {
-	case control.AttentionFailing, control.AttentionBreaker, control.AttentionPaused:
+	case symptom.Failing, symptom.Breaker, symptom.Paused:
 		if before, _, hasError := strings.Cut(a.Text, ": "); hasError && !v.Errors {
 			return before + "."
 		}
-	case control.AttentionLimited:
+	case symptom.Limited:
 		if !seesLimits {
 			return "Messages arrive faster than a limit admits them."
 		}
-	case control.AttentionUncontrolled:
+	case symptom.Uncontrolled:
 		if !seesLimits {
 			return "A shared limit or pause has no effect, because no worker with Runtime.Control consumes this queue."
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/testkit/faults"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq/control"
@@ -164,7 +165,7 @@ func TestStatusAndUI_ReadTheBrokerWhileAllConsumersAreDown(t *testing.T) {
 					return
 				}
 				require.Equal(c, exitAttention, a.code)
-				assert.Equal(c, control.AttentionNoWorkers, printed.Attention[0].Kind)
+				assert.Equal(c, symptom.NoWorkers, printed.Attention[0].Kind)
 			}, patience, 50*time.Millisecond)
 		}
 		assert.Nil(t, decodeAll[printedStatus](t, status(withControl).out)[0].Queues[0].Backlog, "the recorded backlog is old")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -76,9 +77,6 @@ func (r *rabbitServer) furtherQueues(context.Context, []control.Source) ([]settl
 	return nil, nil
 }
 
-// attentionPolicy is a policy that can lose or strand messages.
-const attentionPolicy control.AttentionKind = "policy"
-
 // unsafePolicies checks the policies of the queues. It stops at the first error, because an
 // unavailable management API would fail for each of them.
 func unsafePolicies(ctx context.Context, queues []brokerQueue) (all []control.Attention, err error) {
@@ -91,7 +89,7 @@ func unsafePolicies(ctx context.Context, queues []brokerQueue) (all []control.At
 			return all, err
 		}
 		for _, risk := range risks {
-			all = append(all, control.Attention{Kind: attentionPolicy, Queue: control.NameOf(q.Source), Name: risk.Name, Text: "The " + risk.Text + "."})
+			all = append(all, control.Attention{Kind: symptom.Policy, Queue: control.NameOf(q.Source), Name: risk.Name, Text: "The " + risk.Text + "."})
 		}
 	}
 	return all, nil

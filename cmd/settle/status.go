@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -19,7 +20,7 @@ import (
 var errAttention = errors.New("something needs attention")
 
 // attentionThreshold is the kind of the items that -max-age and -max-backlog add.
-const attentionThreshold control.AttentionKind = "threshold"
+const attentionThreshold settle.SymptomKind = "threshold"
 
 func (s *shell) statusCommand() *cli.Command {
 	return s.command("status", "print what needs attention, and each queue's workers, backlog, oldest job and failure rate", "[BROKER-QUEUE...]", s.status, []cli.Flag{
@@ -219,7 +220,7 @@ func (s *shell) estimateBacklogs(ctx context.Context, r *statusReport) {
 func (r *statusReport) applyOptions() {
 	all := r.fleet.Attention
 	if r.ctl == nil && r.maxAge > 0 { // the flag replaces the default age
-		all = slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == control.AttentionStalled })
+		all = slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == symptom.Stalled })
 	}
 	for _, q := range r.fleet.Queues {
 		add := func(format string, args ...any) {

@@ -8,6 +8,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -137,20 +138,20 @@ func (r *statusReport) nextStep(a control.Attention) string {
 	isTable := placeholderAddresses[broker] != ""
 	jobs := flagIfSet("type", a.Name) + queue
 	state, located := r.states[a]
-	failing := a.Kind == control.AttentionFailingJobs || a.Kind == control.AttentionBreaker
+	failing := a.Kind == symptom.FailingJobs || a.Kind == symptom.Breaker
 	// RabbitMQ and Pulsar cannot list retries, but the dead letters have the same causes.
 	hasDead := *cmp.Or(r.facts.Depths[a.Queue].Dead, new(0)) > 0
-	showDead := a.Kind == control.AttentionDeadLetters || failing && hasDead && !isTable && broker != kindKafka
+	showDead := a.Kind == symptom.DeadLetters || failing && hasDead && !isTable && broker != kindKafka
 	switch kind := a.Kind; {
 	case a.Queue == "" && r.steps[a.Name] != "":
 		return r.steps[a.Name]
-	case kind == control.AttentionStalledBatch:
+	case kind == symptom.Batch:
 		return "batches show" + operands(a.Name)
-	case kind == control.AttentionOverdue:
+	case kind == symptom.Overdue:
 		return "schedules"
-	case kind == control.AttentionPaused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && q.Paused }):
+	case kind == symptom.Paused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && q.Paused }):
 		return "resume" + queue
-	case kind == control.AttentionLimited, kind == control.AttentionUncontrolled:
+	case kind == symptom.Limited, kind == symptom.Uncontrolled:
 		return "limits list" + queue
 	case showDead && isTable:
 		return "jobs causes -state dead" + queue
@@ -164,9 +165,9 @@ func (r *statusReport) nextStep(a control.Attention) string {
 		return "jobs causes -state dead" + jobs
 	case state != "":
 		return "jobs list -state " + string(state) + jobs
-	case isTable && (kind == control.AttentionLooping || kind == control.AttentionUnhandled):
+	case isTable && (kind == symptom.Looping || kind == symptom.Unhandled):
 		return "jobs list" + jobs
-	case broker == kindKafka && (r.ctl == nil || kind == control.AttentionStalled || kind == control.AttentionFailingJobs):
+	case broker == kindKafka && (r.ctl == nil || kind == symptom.Stalled || kind == symptom.FailingJobs):
 		return "partitions list" + queue
 	case r.ctl != nil:
 		return "workers"

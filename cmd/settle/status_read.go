@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/internal/triage/stored"
 	"github.com/settlemq/settle/sqlq"
@@ -51,7 +52,7 @@ func (s *shell) readServer(ctx context.Context, r *statusReport) error {
 	// The workers' reports need no access to the broker, so only -check fails in an outage.
 	if failure != nil && !isRejection(failure) {
 		r.facts.Attention = append(r.facts.Attention, control.Attention{
-			Kind: control.AttentionFailing, Name: "broker", Text: "The broker cannot be read.", Err: hideUser(failure.Error()),
+			Kind: symptom.Failing, Name: "broker", Text: "The broker cannot be read.", Err: hideUser(failure.Error()),
 		})
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -74,7 +75,7 @@ func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
 		status := run("-json", "status")
 		assert.Zero(t, status.code, status.errs)
 		printed := decodeAll[printedStatus](t, status.out)[0]
-		assert.Equal(t, control.AttentionNoWorkers, printed.Attention[0].Kind)
+		assert.Equal(t, symptom.NoWorkers, printed.Attention[0].Kind)
 		assert.Equal(t, 1, printed.Queues[0].Completed)
 		assert.NotZero(t, *printed.Queues[0].Backlog)
 		assert.Contains(t, run("workers").out, "stopped")
@@ -158,7 +159,7 @@ func TestStatus_PrintsEvidenceAndFailureRate(t *testing.T) {
 	t.Parallel()
 	r := &statusReport{ctl: new(control.Control), sources: map[string]control.Source{"jobs/orders": {Place: settle.Place{Broker: kindSQLite}}}}
 	r.fleet.Now = time.Now()
-	r.fleet.Attention = []control.Attention{{Kind: control.AttentionFailingJobs, Queue: "jobs/orders", Name: "charge", Err: "timeout", MessageID: "12"}}
+	r.fleet.Attention = []control.Attention{{Kind: symptom.FailingJobs, Queue: "jobs/orders", Name: "charge", Err: "timeout", MessageID: "12"}}
 	r.fleet.Queues = []control.QueueHealth{
 		{Name: "jobs/orders", Processes: 1, Backlog: new(5), Sampled: r.fleet.Now.Add(-8 * time.Second), Recent: control.Counts{Completed: 1, Retried: 3}},
 		{Name: "jobs/emails", Processes: 1, Backlog: new(4711), Sampled: r.fleet.Now.Add(-time.Minute)},

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/job"
@@ -28,7 +29,7 @@ import (
 // drill is a deployment. In an incident, it breaks after a minute and is repaired five minutes later.
 type drill struct {
 	name         string
-	kind         control.AttentionKind
+	kind         settle.SymptomKind
 	evidence     string // part of the item's text or error
 	needsControl bool
 	unlogged     bool // only the control table shows it
@@ -37,22 +38,22 @@ type drill struct {
 }
 
 var incidents = []drill{
-	{name: "one type fails", kind: control.AttentionFailingJobs, evidence: "bank is down", setUp: func(s *site) {
+	{name: "one type fails", kind: symptom.FailingJobs, evidence: "bank is down", setUp: func(s *site) {
 		s.consume(s.faulty(fail))
 		s.traffic("charge", "email")
 	}},
-	{name: "the only job of a type fails in several processes", backsOff: true, kind: control.AttentionFailingJobs, evidence: "bank is down", setUp: func(s *site) {
+	{name: "the only job of a type fails in several processes", backsOff: true, kind: symptom.FailingJobs, evidence: "bank is down", setUp: func(s *site) {
 		s.consume(s.faulty(fail))
 		s.consume(s.faulty(fail))
 		s.traffic("email")
 		s.onBreak = func() { s.publish(1, charge) }
 	}},
-	{name: "retries wait in memory for an hour", kind: control.AttentionFailingJobs, evidence: "bank is down", setUp: func(s *site) {
+	{name: "retries wait in memory for an hour", kind: symptom.FailingJobs, evidence: "bank is down", setUp: func(s *site) {
 		s.broker.Delay = settle.DelayInProcess
 		s.consume(s.faulty(returns(settle.RetryAfter(time.Hour, errBank))))
 		s.every(30*time.Second, func() { s.publish(1, charge) })
 	}},
-	{name: "most attempts fail", kind: control.AttentionFailingJobs, evidence: "% of the deliveries", setUp: func(s *site) {
+	{name: "most attempts fail", kind: symptom.FailingJobs, evidence: "% of the deliveries", setUp: func(s *site) {
 		s.consume(s.faulty(func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			if d.Attempt < 5 {
 				return settle.Retry(errBank)
@@ -61,16 +62,16 @@ var incidents = []drill{
 		}))
 		s.traffic("charge", "email")
 	}},
-	{name: "a lower failure rate is set", kind: control.AttentionFailingJobs, evidence: "bank is down", setUp: func(s *site) {
+	{name: "a lower failure rate is set", kind: symptom.FailingJobs, evidence: "bank is down", setUp: func(s *site) {
 		s.options.Attention.FailureRate = .05
 		s.consume(s.faulty(failsEvery(5)))
 		s.traffic("charge", "email")
 	}},
-	{name: "handlers panic", kind: control.AttentionFailingJobs, evidence: "bank is down", setUp: func(s *site) {
+	{name: "handlers panic", kind: symptom.FailingJobs, evidence: "bank is down", setUp: func(s *site) {
 		s.consume(s.faulty(func(context.Context, *settle.Delivery) settle.Outcome { panic(errBank) }))
 		s.traffic("charge", "email")
 	}},
-	{name: "handlers time out", kind: control.AttentionFailingJobs, evidence: "deadline exceeded", setUp: func(s *site) {
+	{name: "handlers time out", kind: symptom.FailingJobs, evidence: "deadline exceeded", setUp: func(s *site) {
 		s.options.Timeout = time.Minute
 		s.consume(s.faulty(func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 			<-ctx.Done()
@@ -78,34 +79,34 @@ var incidents = []drill{
 		}))
 		s.traffic("charge", "email")
 	}},
-	{name: "handlers hang past their timeout", kind: control.AttentionHung, evidence: "ignores its timeout", setUp: func(s *site) {
+	{name: "handlers hang past their timeout", kind: symptom.Hung, evidence: "ignores its timeout", setUp: func(s *site) {
 		s.options.Timeout = time.Minute
 		s.consume(s.faulty(s.hang))
 		s.traffic("charge", "email")
 	}},
-	{name: "handlers hang within a long timeout", kind: control.AttentionStalled, evidence: "do not return", setUp: func(s *site) {
+	{name: "handlers hang within a long timeout", kind: symptom.Stalled, evidence: "do not return", setUp: func(s *site) {
 		s.options.Timeout = time.Hour
 		s.consume(s.faulty(s.hang))
 		s.traffic("charge", "email")
 	}},
-	{name: "handlers without a timeout hang in one process", kind: control.AttentionHung, evidence: "no Timeout", setUp: func(s *site) {
+	{name: "handlers without a timeout hang in one process", kind: symptom.Hung, evidence: "no Timeout", setUp: func(s *site) {
 		s.consume(s.faulty(s.hang))
 		s.publish(20, charge)
 		s.advance(time.Second) // the first process learns the usual run time
 		s.consume(ack)
 		s.traffic("charge", "email")
 	}},
-	{name: "one type hangs while workers are free", kind: control.AttentionHung, evidence: "charge", setUp: func(s *site) {
+	{name: "one type hangs while workers are free", kind: symptom.Hung, evidence: "charge", setUp: func(s *site) {
 		s.options.Workers = 200
 		s.consume(s.faulty(s.hang))
 		s.traffic("charge", "email")
 	}},
-	{name: "the first handlers hang with a backlog of one", kind: control.AttentionStalled, evidence: "do not return", setUp: func(s *site) {
+	{name: "the first handlers hang with a backlog of one", kind: symptom.Stalled, evidence: "do not return", setUp: func(s *site) {
 		s.useTable(false)
 		s.consume(s.hang)
 		s.onBreak = func() { s.publish(5, charge) }
 	}},
-	{name: "a batch handler exceeds LongestRun", kind: control.AttentionHung, evidence: "LongestRun", setUp: func(s *site) {
+	{name: "a batch handler exceeds LongestRun", kind: symptom.Hung, evidence: "LongestRun", setUp: func(s *site) {
 		s.options.Attention.LongestRun = time.Minute
 		s.start(func(rt *settle.Runtime) {
 			rt.HandleBatch(s.queue, func(ctx context.Context, all []*settle.Delivery) []settle.Outcome {
@@ -114,12 +115,12 @@ var incidents = []drill{
 		})
 		s.onBreak = func() { s.publish(1, charge) }
 	}},
-	{name: "acks fail", kind: control.AttentionUnsettled, evidence: "bank is down", setUp: func(s *site) {
+	{name: "acks fail", kind: symptom.Unsettled, evidence: "bank is down", setUp: func(s *site) {
 		s.broker.FailSettle = func(*settle.Delivery, settle.Verdict) error { return s.err() }
 		s.consume(ack)
 		s.traffic("charge", "email")
 	}},
-	{name: "one dead letter is rejected", kind: control.AttentionUnsettled, evidence: "bank is down", setUp: func(s *site) {
+	{name: "one dead letter is rejected", kind: symptom.Unsettled, evidence: "bank is down", setUp: func(s *site) {
 		s.broker.FailSettle = func(_ *settle.Delivery, v settle.Verdict) error {
 			return s.refusal(v.Action == settle.ActionDeadLetter)
 		}
@@ -127,24 +128,24 @@ var incidents = []drill{
 		s.traffic("")
 		s.onBreak = func() { s.publish(1, settle.Message{Key: "a"}) }
 	}},
-	{name: "a job snoozes in a loop", kind: control.AttentionLooping, evidence: "one message", setUp: func(s *site) {
+	{name: "a job snoozes in a loop", kind: symptom.Looping, evidence: "one message", setUp: func(s *site) {
 		s.consume(onKey("a", s.faulty(returns(settle.Snooze(0)))))
 		s.traffic("charge", "email")
 		s.onBreak = func() { s.publish(1, settle.Message{Type: "charge", Key: "a"}) }
 	}},
-	{name: "every job of a type is snoozed", kind: control.AttentionSnoozing, evidence: "charge", setUp: func(s *site) {
+	{name: "every job of a type is snoozed", kind: symptom.Snoozing, evidence: "charge", setUp: func(s *site) {
 		s.consume(s.faulty(returns(settle.Snooze(30 * time.Second))))
 		s.traffic("charge", "email")
 	}},
-	{name: "the depth query times out", kind: control.AttentionUnchecked, evidence: "deadline exceeded", setUp: func(s *site) {
+	{name: "the depth query times out", kind: symptom.Unchecked, evidence: "deadline exceeded", setUp: func(s *site) {
 		s.queue = slowDepth{s.broker.Queue("jobs"), s}
 		s.consume(ack)
 	}},
-	{name: "everything is dropped", kind: control.AttentionDropping, evidence: "bank is down", setUp: func(s *site) {
+	{name: "everything is dropped", kind: symptom.Dropping, evidence: "bank is down", setUp: func(s *site) {
 		s.consume(s.faulty(returns(settle.Drop(errBank))))
 		s.traffic("charge", "email")
 	}},
-	{name: "every job of a type expires", kind: control.AttentionDropping, evidence: "expired", setUp: func(s *site) {
+	{name: "every job of a type expires", kind: symptom.Dropping, evidence: "expired", setUp: func(s *site) {
 		s.options.Workers = 1
 		s.consume(s.faulty(s.takes(9 * time.Second)))
 		s.every(10*time.Second, func() {
@@ -152,47 +153,47 @@ var incidents = []drill{
 			s.publish(1, settle.Message{Type: "quote", Expires: time.Second})
 		})
 	}},
-	{name: "a type has no handler", kind: control.AttentionUnhandled, evidence: "charge", setUp: func(s *site) {
+	{name: "a type has no handler", kind: symptom.Unhandled, evidence: "charge", setUp: func(s *site) {
 		s.consume(s.faulty(job.NewRouter().Handler()))
 		s.traffic("charge", "email")
 	}},
-	{name: "a failing job blocks its key", backsOff: true, kind: control.AttentionFailingJobs, evidence: "one message", setUp: func(s *site) {
+	{name: "a failing job blocks its key", backsOff: true, kind: symptom.FailingJobs, evidence: "one message", setUp: func(s *site) {
 		s.useTable(true)
 		s.consume(onKey("a", s.faulty(fail)))
 		s.traffic("charge")
 		s.onBreak = func() { s.publish(2, settle.Message{Type: "charge", Key: "a"}) }
 	}},
-	{name: "one long backoff blocks a key", kind: control.AttentionFailingJobs, evidence: "blocks its key", setUp: func(s *site) {
+	{name: "one long backoff blocks a key", kind: symptom.FailingJobs, evidence: "blocks its key", setUp: func(s *site) {
 		s.useTable(true)
 		s.options.Backoff = settle.Backoff{Base: 6 * time.Minute, Min: 6 * time.Minute, Max: 6 * time.Minute}
 		s.consume(s.faulty(fail))
 		s.onBreak = func() { s.publish(2, settle.Message{Type: "charge", Key: "a"}) }
 	}},
-	{name: "the only row cannot be claimed", kind: control.AttentionStalled, evidence: "bank is down", setUp: func(s *site) {
+	{name: "the only row cannot be claimed", kind: symptom.Stalled, evidence: "bank is down", setUp: func(s *site) {
 		s.useTable(false)
 		s.consume(ack)
 		s.publish(1, settle.Message{Delay: 70 * time.Second})
 		s.reject("UPDATE ON jobs WHEN OLD.id = 1")
 	}},
-	{name: "one row cannot be claimed while others complete", kind: control.AttentionStalled, evidence: "workers are free", setUp: func(s *site) {
+	{name: "one row cannot be claimed while others complete", kind: symptom.Stalled, evidence: "workers are free", setUp: func(s *site) {
 		s.useTable(false)
 		s.consume(ack)
 		s.publish(1, settle.Message{Delay: 70 * time.Second})
 		s.reject("UPDATE ON jobs WHEN OLD.id = 1")
 		s.traffic("email")
 	}},
-	{name: "the broker is unavailable", kind: control.AttentionFailing, evidence: "bank is down", setUp: func(s *site) {
+	{name: "the broker is unavailable", kind: symptom.Failing, evidence: "bank is down", setUp: func(s *site) {
 		s.broker.FailOpen = func(string) error { return s.err() }
 		s.consume(ack)
 		s.onBreak = s.broker.Sever
 	}},
-	{name: "a rate limit is almost zero", kind: control.AttentionStalled, evidence: "A limit", needsControl: true, setUp: func(s *site) {
+	{name: "a rate limit is almost zero", kind: symptom.Stalled, evidence: "A limit", needsControl: true, setUp: func(s *site) {
 		s.consume(ack)
 		s.traffic("charge", "email")
 		s.onBreak = func() { s.limit(control.Limit{Rate: 1e-6}) }
 		s.onRepair = func() { s.limit(control.Limit{Rate: 100}) }
 	}},
-	{name: "a killed process keeps the permits", kind: control.AttentionStalled, evidence: "A limit", needsControl: true, setUp: func(s *site) {
+	{name: "a killed process keeps the permits", kind: symptom.Stalled, evidence: "A limit", needsControl: true, setUp: func(s *site) {
 		s.limit(control.Limit{Concurrency: 1})
 		s.onBreak = func() {
 			s.publish(10, charge)
@@ -201,11 +202,11 @@ var incidents = []drill{
 		}
 		s.onRepair = func() { s.limit(control.Limit{Concurrency: 10}) }
 	}},
-	{name: "workers are too slow", kind: control.AttentionGrowing, evidence: "growing", needsControl: true, unlogged: true, setUp: func(s *site) {
+	{name: "workers are too slow", kind: symptom.Growing, evidence: "growing", needsControl: true, unlogged: true, setUp: func(s *site) {
 		s.consume(s.faulty(s.takes(time.Minute)))
 		s.traffic("charge", "email")
 	}},
-	{name: "processes crash in a loop", kind: control.AttentionCrashing, evidence: "3 processes", needsControl: true, unlogged: true, setUp: func(s *site) {
+	{name: "processes crash in a loop", kind: symptom.Crashing, evidence: "3 processes", needsControl: true, unlogged: true, setUp: func(s *site) {
 		s.consume(ack)
 		s.onBreak = func() {
 			for range 3 {
@@ -213,30 +214,30 @@ var incidents = []drill{
 			}
 		}
 	}},
-	{name: "the only process of a service is killed", kind: control.AttentionService, evidence: "No live process", needsControl: true, unlogged: true, setUp: func(s *site) {
+	{name: "the only process of a service is killed", kind: symptom.Service, evidence: "No live process", needsControl: true, unlogged: true, setUp: func(s *site) {
 		s.consume(ack) // for the metric
 		s.onBreak = func() { s.crash(func(rt *settle.Runtime) { rt.Add(loop(s.err)) }) }
 		s.onRepair = func() { s.serve(loop(s.err)) }
 	}},
-	{name: "a custom service fails", kind: control.AttentionService, evidence: "bank is down", setUp: func(s *site) {
+	{name: "a custom service fails", kind: symptom.Service, evidence: "bank is down", setUp: func(s *site) {
 		s.serve(loop(s.err))
 	}},
-	{name: "a custom service hangs", kind: control.AttentionService, evidence: "hangs", setUp: func(s *site) {
+	{name: "a custom service hangs", kind: symptom.Service, evidence: "hangs", setUp: func(s *site) {
 		s.serve(loop(func() error {
 			s.block()
 			return nil
 		}))
 	}},
-	{name: "the relay cannot publish", kind: control.AttentionService, evidence: "bank is down", setUp: func(s *site) {
+	{name: "the relay cannot publish", kind: symptom.Service, evidence: "bank is down", setUp: func(s *site) {
 		s.broker.FailPublish = func(string, settle.Message) error { return s.err() }
 		s.relay()
 	}},
-	{name: "one outbox record is stuck", kind: control.AttentionService, evidence: "is not being sent", setUp: func(s *site) {
+	{name: "one outbox record is stuck", kind: symptom.Service, evidence: "is not being sent", setUp: func(s *site) {
 		box := s.relay()
 		require.NoError(s.t, box.Publisher().Publish(s.t.Context(), settle.Message{Key: "a", Delay: 70 * time.Second}))
 		s.reject("UPDATE ON events_relay WHEN OLD.msg_key = 'a'")
 	}},
-	{name: "the outbox has a dead letter", kind: control.AttentionService, evidence: "dead letters", setUp: func(s *site) {
+	{name: "the outbox has a dead letter", kind: symptom.Service, evidence: "dead letters", setUp: func(s *site) {
 		s.broker.FailPublish = func(_ string, m settle.Message) error { return s.refusal(m.Type == "charge") }
 		box := s.relay()
 		s.onBreak = func() { require.NoError(s.t, box.Publisher().Publish(s.t.Context(), charge)) }
@@ -245,14 +246,14 @@ var incidents = []drill{
 			require.NoError(s.t, err)
 		}
 	}},
-	{name: "a schedule cannot enqueue", kind: control.AttentionService, evidence: "bank is down", setUp: func(s *site) {
+	{name: "a schedule cannot enqueue", kind: symptom.Service, evidence: "bank is down", setUp: func(s *site) {
 		s.schedule(func() {})
 		s.reject("INSERT ON jobs")
 	}},
-	{name: "a schedule hangs", kind: control.AttentionService, evidence: "digest", setUp: func(s *site) {
+	{name: "a schedule hangs", kind: symptom.Service, evidence: "digest", setUp: func(s *site) {
 		s.schedule(s.block)
 	}},
-	{name: "a batch is never closed", kind: control.AttentionStalledBatch, evidence: "open", setUp: func(s *site) {
+	{name: "a batch is never closed", kind: symptom.Batch, evidence: "open", setUp: func(s *site) {
 		batches := batch.New(s.useTable(false), batch.Options{Every: 10 * time.Second})
 		require.NoError(s.t, batches.CreateTable(s.t.Context()))
 		s.serve(batches)
@@ -260,12 +261,12 @@ var incidents = []drill{
 		require.NoError(s.t, err)
 		s.onRepair = func() { require.NoError(s.t, b.Close(s.t.Context())) }
 	}},
-	{name: "retention fails", kind: control.AttentionService, evidence: "no such table", setUp: func(s *site) {
+	{name: "retention fails", kind: symptom.Service, evidence: "no such table", setUp: func(s *site) {
 		s.serve(s.useTable(false).Retention(sqlq.Retention{KeepProcessed: time.Minute}))
 		s.onBreak = func() { s.exec("ALTER TABLE jobs RENAME TO gone") }
 		s.onRepair = func() { s.exec("ALTER TABLE gone RENAME TO jobs") }
 	}},
-	{name: "the inbox cannot delete old ids", kind: control.AttentionService, evidence: "bank is down", setUp: func(s *site) {
+	{name: "the inbox cannot delete old ids", kind: symptom.Service, evidence: "bank is down", setUp: func(s *site) {
 		marks := inbox.New(s.db, inbox.Options{Table: "marks", Consumer: "billing", Keep: 30 * time.Second})
 		require.NoError(s.t, marks.CreateTable(s.t.Context()))
 		s.options.Timeout = time.Second
@@ -519,11 +520,11 @@ func TestAssess_JudgesOneReading(t *testing.T) {
 		},
 		Consumers: map[string]int{"abandoned": 0, "consumed": 1},
 	})
-	kinds := make(map[string]control.AttentionKind)
+	kinds := make(map[string]settle.SymptomKind)
 	for _, a := range fleet.Attention {
 		kinds[a.Queue] = a.Kind
 	}
-	assert.Equal(t, map[string]control.AttentionKind{"abandoned": control.AttentionNoWorkers, "old": control.AttentionStalled}, kinds)
+	assert.Equal(t, map[string]settle.SymptomKind{"abandoned": symptom.NoWorkers, "old": symptom.Stalled}, kinds)
 }
 
 func TestAttention_InvalidValuesFailTheStart(t *testing.T) {
@@ -549,8 +550,8 @@ func TestSeverity_OfReportsFromOtherReleases(t *testing.T) {
 	fleet := control.Assess(control.FleetOptions{Attention: []control.Attention{
 		{Kind: "future"},
 		{Kind: "future", Name: "stated", Severity: settle.SeverityWarning},
-		{Kind: control.AttentionHung},
-		{Kind: control.AttentionStalledBatch, Severity: "future"},
+		{Kind: symptom.Hung},
+		{Kind: symptom.Batch, Severity: "future"},
 	}})
 	var got []settle.Severity
 	for _, a := range fleet.Attention {
@@ -570,7 +571,7 @@ func TestMetric_ReplicasShareOneSurvey(t *testing.T) {
 			require.NoError(t, own.CreateTable(t.Context()))
 			s.consume(ack).Add(own.Retention(sqlq.Retention{KeepProcessed: time.Hour}))
 		}
-		want := triage.Problem{Kind: control.AttentionNoWorkers, Queue: "jobs/typo", Severity: settle.SeverityWarning}
+		want := triage.Problem{Kind: symptom.NoWorkers, Queue: "jobs/typo", Severity: settle.SeverityWarning}
 		assert.Equal(t, slices.Repeat([]triage.Problem{want}, 20), s.metric())
 		assert.EqualValues(t, 1, table.surveys.Load())
 

@@ -9,7 +9,7 @@ import (
 
 // Setback is a delivery that did not complete its message.
 type Setback struct {
-	Kind      string
+	Kind      Kind
 	Type, ID  string
 	Err       error
 	Attempt   int           // for a failed attempt
@@ -131,7 +131,10 @@ func (t Tally) Close() { t.q.mu.Unlock() }
 // checkEpisodes ends the episodes that are over, and returns the others that have lasted. It returns
 // one finding for each kind and type. The caller holds mu.
 func (q *Queue) checkEpisodes(limits Thresholds, now time.Time) (found []Finding) {
-	type subject struct{ kind, jobType string }
+	type subject struct {
+		kind    Kind
+		jobType string
+	}
 	listed := make(map[subject]bool)
 	list := func(e *episode, who string) {
 		s := &e.latest
@@ -183,7 +186,7 @@ func (e *episode) weigh(completed int64) {
 func (e *episode) rate() float64 { return e.bad / (e.bad + e.good) }
 
 // rateOf returns the lowest part of a type's deliveries at which setbacks are a symptom.
-func (t Thresholds) rateOf(kind string) float64 {
+func (t Thresholds) rateOf(kind Kind) float64 {
 	switch kind {
 	case Looping, Unhandled:
 		return 1
@@ -207,7 +210,7 @@ func (e *episode) lasts(limits Thresholds, now time.Time) bool {
 	return max(e.count, e.latest.Attempt) >= needed && min(now.Sub(e.since), e.until.Sub(e.since)) >= limits.After
 }
 
-var episodeTexts = map[string]string{
+var episodeTexts = map[Kind]string{
 	FailingJobs: "Attempts of %s have kept failing for %v.",
 	Unsettled:   "The server has not accepted the outcome of %s for %v, so handlers may run again.",
 	Looping:     "Deliveries of %s have been snoozed or released in a loop for %v.",

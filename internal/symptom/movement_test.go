@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -72,7 +73,7 @@ func (s *site) publishExports(n, pages int) {
 	s.publish(n, settle.Message{Type: "export", Body: fmt.Append(nil, pages)})
 }
 
-func (s *site) kinds() (all []control.AttentionKind) {
+func (s *site) kinds() (all []settle.SymptomKind) {
 	for _, a := range s.attention() {
 		all = append(all, a.Kind)
 	}
@@ -106,7 +107,7 @@ func TestLongJob_IsReportedOnlyWhenItStopsMoving(t *testing.T) {
 
 			s.broken.Store(true)
 			s.advance(5 * time.Minute)
-			assert.ElementsMatch(t, []control.AttentionKind{control.AttentionStalled, control.AttentionHung}, s.kinds())
+			assert.ElementsMatch(t, []settle.SymptomKind{symptom.Stalled, symptom.Hung}, s.kinds())
 			assert.Len(t, s.logged("needs attention", ""), 2)
 		})
 	}
@@ -149,7 +150,7 @@ func TestLongJob_MovementExcusesNoConfiguredLimit(t *testing.T) {
 			s.publishExports(1, 1000)
 			s.start(s.exports(exportWithProgress))
 			s.advance(4 * time.Minute)
-			assert.Contains(t, s.kinds(), control.AttentionHung)
+			assert.Contains(t, s.kinds(), symptom.Hung)
 		})
 	}
 }
@@ -165,7 +166,7 @@ func TestLongJob_DoesNotHideALaterHang(t *testing.T) {
 		s.broken.Store(true)
 		s.publishExports(1, 1)
 		s.advance(5 * time.Minute)
-		assert.Contains(t, s.kinds(), control.AttentionHung)
+		assert.Contains(t, s.kinds(), symptom.Hung)
 	})
 }
 
@@ -182,6 +183,6 @@ func TestLongJob_MayPauseForThreeTimesItsLongestPause(t *testing.T) {
 		}))
 		s.staysQuiet(7)
 		s.advance(3 * time.Minute)
-		assert.Contains(t, s.kinds(), control.AttentionStalled)
+		assert.Contains(t, s.kinds(), symptom.Stalled)
 	})
 }

@@ -40,9 +40,9 @@ const (
 type jobType struct {
 	name      string
 	completed int64
-	longest   time.Duration       // of the runs that were not hung
-	episodes  map[string]*episode // by kind
-	snoozes   *snoozes            // may be nil
+	longest   time.Duration     // of the runs that were not hung
+	episodes  map[Kind]*episode // by kind
+	snoozes   *snoozes          // may be nil
 }
 
 // DefaultAfter is the default of Thresholds.After.
@@ -100,7 +100,7 @@ func (q *Queue) typeOf(name string) *jobType {
 		if q.types == nil {
 			q.types = make(map[string]*jobType)
 		}
-		t = &jobType{name: name, episodes: make(map[string]*episode)}
+		t = &jobType{name: name, episodes: make(map[Kind]*episode)}
 		q.types[name] = t
 	}
 	q.lastType = t

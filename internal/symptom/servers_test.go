@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/settlemem"
@@ -68,7 +69,7 @@ func TestLockedRows_StallAQueueAndAnOutbox(t *testing.T) {
 					}
 				}
 				go func() { _ = rt.Run(t.Context()) }() // Shutdown returns its result
-				await(settle.SymptomService, settle.SymptomStalled)
+				await(symptom.Service, symptom.Stalled)
 				return nil
 			}))
 			await()

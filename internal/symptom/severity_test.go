@@ -9,12 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
 // severity returns the severity of the first item of a kind, or "" if there is none.
-func (s *site) severity(kind control.AttentionKind, depths map[string]settle.Depth) settle.Severity {
+func (s *site) severity(kind settle.SymptomKind, depths map[string]settle.Depth) settle.Severity {
 	fleet, err := s.ctl.Fleet(s.t.Context(), control.FleetOptions{IncludeInfo: true, Depths: depths})
 	require.NoError(s.t, err)
 	for _, a := range fleet.Attention {
@@ -40,7 +41,7 @@ func TestSnoozing_FixedSetIsUrgentOnlyIfLarge(t *testing.T) {
 			s.consume(returns(settle.Snooze(c.delay)))
 			s.publish(c.jobs, charge)
 			s.advance(c.lasts)
-			assert.Equal(t, c.want, s.severity(control.AttentionSnoozing, nil))
+			assert.Equal(t, c.want, s.severity(symptom.Snoozing, nil))
 		})
 	}
 }
@@ -63,7 +64,7 @@ func TestRestarting_OnlyStoredStepsExcuseIt(t *testing.T) {
 				}))
 				require.NoError(t, rt.Shutdown(t.Context()))
 			}
-			assert.Equal(t, want, s.severity(control.AttentionRestarting, nil))
+			assert.Equal(t, want, s.severity(symptom.Restarting, nil))
 		})
 	}
 }
@@ -76,13 +77,13 @@ func TestLimited_IsInfoUntilItIsUrgent(t *testing.T) {
 		s.consume(ack)
 		s.traffic("charge")
 		s.advance(5 * time.Minute)
-		assert.Equal(t, settle.SeverityInfo, s.severity(control.AttentionLimited, nil))
+		assert.Equal(t, settle.SeverityInfo, s.severity(symptom.Limited, nil))
 		s.advance(6 * time.Minute)
-		assert.Equal(t, settle.SeverityUrgent, s.severity(control.AttentionLimited, nil))
+		assert.Equal(t, settle.SeverityUrgent, s.severity(symptom.Limited, nil))
 		assert.Contains(t, s.page(), "0.05/s")
 		s.limit(control.Limit{By: control.ByType, Key: "charge"})
 		s.advance(2 * time.Minute)
-		assert.Empty(t, s.severity(control.AttentionLimited, nil))
+		assert.Empty(t, s.severity(symptom.Limited, nil))
 	})
 }
 
@@ -94,7 +95,7 @@ func TestUncontrolled_IsInfoBeforeTheFirstDeploy(t *testing.T) {
 	} {
 		onSites(t, name, true, func(t *testing.T, s *site) {
 			s.limit(control.Limit{Concurrency: 1})
-			assert.Equal(t, settle.SeverityInfo, s.severity(control.AttentionUncontrolled, map[string]settle.Depth{"jobs": depth}))
+			assert.Equal(t, settle.SeverityInfo, s.severity(symptom.Uncontrolled, map[string]settle.Depth{"jobs": depth}))
 		})
 	}
 }

@@ -10,24 +10,9 @@ import (
 	"time"
 )
 
-// The kinds of finding. They are values of settle.SymptomKind.
-const (
-	Stalled     = "stalled"
-	Hung        = "hung"
-	Unsettled   = "unsettled"
-	FailingJobs = "failing-jobs"
-	Unhandled   = "unhandled-type"
-	Looping     = "looping"
-	Dropping    = "dropping"
-	Service     = "service"
-	Batch       = "stalled-batch"
-	Snoozing    = "snoozing"
-	Unchecked   = "unchecked"
-)
-
 // Finding is one thing that is wrong. One on a Board is reported once Since is Attention.After ago.
 type Finding struct {
-	Kind      string
+	Kind      Kind
 	Severity  string    // empty for the default of Kind
 	Source    string    // the name of the service, or of a subscription's source
 	Name      string    // the job type or the batch's ID; may be empty

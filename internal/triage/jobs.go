@@ -3,6 +3,8 @@ package triage
 import (
 	"context"
 
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -11,13 +13,13 @@ import (
 const orDue = sqlq.JobWaiting
 
 // likelyStates has the states in which the jobs of a problem may be, the most informative first.
-var likelyStates = map[control.AttentionKind][]sqlq.JobState{
-	control.AttentionFailingJobs: {sqlq.JobRetrying, sqlq.JobDead, orDue, sqlq.JobReady, sqlq.JobRunning},
-	control.AttentionBreaker:     {sqlq.JobRetrying, sqlq.JobDead, orDue, sqlq.JobReady},
-	control.AttentionHung:        {sqlq.JobRunning},
-	control.AttentionSnoozing:    {sqlq.JobScheduled, sqlq.JobRetrying, sqlq.JobReady},
-	control.AttentionRestarting:  {sqlq.JobRunning, sqlq.JobReady},
-	control.AttentionDropping:    {sqlq.JobCompleted, sqlq.JobReady},
+var likelyStates = map[settle.SymptomKind][]sqlq.JobState{
+	symptom.FailingJobs: {sqlq.JobRetrying, sqlq.JobDead, orDue, sqlq.JobReady, sqlq.JobRunning},
+	symptom.Breaker:     {sqlq.JobRetrying, sqlq.JobDead, orDue, sqlq.JobReady},
+	symptom.Hung:        {sqlq.JobRunning},
+	symptom.Snoozing:    {sqlq.JobScheduled, sqlq.JobRetrying, sqlq.JobReady},
+	symptom.Restarting:  {sqlq.JobRunning, sqlq.JobReady},
+	symptom.Dropping:    {sqlq.JobCompleted, sqlq.JobReady},
 }
 
 // StateOfJobs returns a state in which a table has jobs that a is about, so that advice does not lead to an

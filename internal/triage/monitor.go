@@ -26,10 +26,10 @@ var monitorTask = outage.Task{Name: "reading the list of problems", Effect: "the
 
 // Problem is the part of a control.Attention that metrics need. The control table stores it.
 type Problem struct {
-	Kind     control.AttentionKind `json:"kind"`
-	Queue    string                `json:"queue,omitempty"`
-	Name     string                `json:"name,omitempty"`
-	Severity settle.Severity       `json:"severity"`
+	Kind     settle.SymptomKind `json:"kind"`
+	Queue    string             `json:"queue,omitempty"`
+	Name     string             `json:"name,omitempty"`
+	Severity settle.Severity    `json:"severity"`
 }
 
 func problemsOf(all []control.Attention) (list []Problem) {
@@ -105,7 +105,7 @@ func (m *Monitor) refresh(running context.Context, ctl *control.Control) <-chan 
 		case err == nil:
 			m.shared = list
 		case !m.check.Suspect(): // one failure must not resolve the alerts
-			m.shared = []Problem{{Kind: control.AttentionUnchecked, Severity: settle.SeverityWarning}}
+			m.shared = []Problem{{Kind: symptom.Unchecked, Severity: settle.SeverityWarning}}
 		}
 	}()
 	return done

@@ -87,7 +87,7 @@ func Health(f control.Fleet, name string) control.QueueHealth {
 
 // repeatsRelay reports whether a is about an outbox whose relay has an item too, with better evidence.
 func repeatsRelay(a control.Attention, all []control.Attention) bool {
-	return a.Kind == control.AttentionService && slices.ContainsFunc(all, func(other control.Attention) bool {
+	return a.Kind == symptom.Service && slices.ContainsFunc(all, func(other control.Attention) bool {
 		return other.Name == a.Name+": relay" && symptom.SeverityOrder(other.Severity) <= symptom.SeverityOrder(a.Severity)
 	})
 }
@@ -99,13 +99,13 @@ func localAttention(rt *settle.Runtime, reported bool) []control.Attention {
 	}
 	all := control.AttentionOf(rt)
 	if reported { // another process may have the handler
-		return slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == control.AttentionUnhandled })
+		return slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == symptom.Unhandled })
 	}
 	for _, sub := range rt.Subscriptions() {
 		status := sub.Status()
-		a := control.Attention{Kind: control.AttentionPaused, Queue: status.Place.ControlName(), Text: "The queue is paused in this process.", Since: status.Since}
+		a := control.Attention{Kind: symptom.Paused, Queue: status.Place.ControlName(), Text: "The queue is paused in this process.", Since: status.Since}
 		if status.Err != nil {
-			a.Kind = control.AttentionBreaker
+			a.Kind = symptom.Breaker
 			a.Text = "The circuit breaker is open in this process."
 			a.Err = status.Err.Error()
 		}

@@ -14,7 +14,7 @@ import (
 
 // addOverdue lists an entry, unless f has an item for its name that is as urgent.
 func addOverdue(f *control.Fleet, e symptom.LateEntry) {
-	a := control.Attention{Kind: control.AttentionOverdue, Name: e.Name, Since: e.Due, Severity: settle.SeverityUrgent}
+	a := control.Attention{Kind: symptom.Overdue, Name: e.Name, Since: e.Due, Severity: settle.SeverityUrgent}
 	cause := "no scheduler runs it, or publishing fails"
 	if isRetired(e, f.Workers) {
 		a.Severity = settle.SeverityWarning

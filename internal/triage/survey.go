@@ -61,7 +61,7 @@ func surveyRuntime(ctx context.Context, ctl *control.Control, facts Facts, f con
 func (s *survey) fail(what string, err error) {
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		s.failures = append(s.failures, control.Attention{
-			Kind: control.AttentionUnchecked, Severity: settle.SeverityInfo, Name: what, Text: "The " + what + " could not be checked.", Err: err.Error(),
+			Kind: symptom.Unchecked, Severity: settle.SeverityInfo, Name: what, Text: "The " + what + " could not be checked.", Err: err.Error(),
 		})
 	}
 }

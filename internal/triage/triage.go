@@ -37,7 +37,7 @@ func Backlog(ctx context.Context, queue string, d settle.Depth, taken time.Time,
 		return nil, err
 	}
 	text := fmt.Sprintf("The oldest due message has waited for %v, and the backlog is not shrinking.", after.Age.Round(time.Second))
-	return []control.Attention{{Kind: control.AttentionStalled, Queue: queue, Text: text}}, nil
+	return []control.Attention{{Kind: symptom.Stalled, Queue: queue, Text: text}}, nil
 }
 
 // OutboxItem is a problem of an outbox.
@@ -60,7 +60,7 @@ func Outbox(ctx context.Context, box *outbox.Box, maxAge time.Duration) (*Outbox
 	if err != nil {
 		return nil, err
 	}
-	item := &OutboxItem{Attention: control.Attention{Kind: control.AttentionService, Name: box.Name()}, Dead: !late}
+	item := &OutboxItem{Attention: control.Attention{Kind: symptom.Service, Name: box.Name()}, Dead: !late}
 	if item.Dead {
 		item.Severity = settle.SeverityWarning
 	}
@@ -96,7 +96,7 @@ func Batches(ctx context.Context, bs *batch.Batches) (all []control.Attention, e
 	}
 	for _, s := range stalls {
 		severity := settle.Severity(symptom.BatchSeverity(s.LeftOpen, s.Job))
-		all = append(all, control.Attention{Kind: control.AttentionStalledBatch, Name: s.ID, Text: s.Text, Err: s.Err, Since: s.Since, Severity: severity})
+		all = append(all, control.Attention{Kind: symptom.Batch, Name: s.ID, Text: s.Text, Err: s.Err, Since: s.Since, Severity: severity})
 	}
 	return all, err
 }
@@ -120,7 +120,7 @@ func HideOldFigures(f *control.Fleet) (unknown []control.QueueHealth) {
 			q.Age = nil
 			q.Trend = control.Trend{}
 			for i, a := range f.Attention {
-				if a.Queue == q.Name && a.Kind == control.AttentionNoWorkers {
+				if a.Queue == q.Name && a.Kind == symptom.NoWorkers {
 					f.Attention[i].Text = "No live worker reports this queue, and its backlog is unknown."
 				}
 			}

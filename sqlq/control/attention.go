@@ -12,10 +12,10 @@ import (
 
 // Attention is one condition that an operator should look at.
 type Attention struct {
-	Kind  AttentionKind `json:"kind"`
-	Queue string        `json:"queue"` // empty for a schedule, a service or a batch
-	Name  string        `json:"name"`  // the job type, schedule entry, service or batch ID, if the kind has one
-	Text  string        `json:"text"`  // sentences for a person; the wording may change
+	Kind  settle.SymptomKind `json:"kind"`
+	Queue string             `json:"queue"` // empty for a schedule, a service or a batch
+	Name  string             `json:"name"`  // the job type, schedule entry, service or batch ID, if the kind has one
+	Text  string             `json:"text"`  // sentences for a person; the wording may change
 	// Err is the last error, and MessageID the Delivery.ID of an affected message. Both may be empty.
 	// Text does not repeat them.
 	Err       string `json:"error,omitempty"`
@@ -36,37 +36,6 @@ func (a Attention) severity() settle.Severity { return symptom.SeverityOf(a.Kind
 func (a Attention) outranks(b Attention) bool {
 	return symptom.SeverityOrder(a.severity()) < symptom.SeverityOrder(b.severity())
 }
-
-// AttentionKind is the type of an [Attention]. Later releases may add kinds.
-type AttentionKind string
-
-// The kinds of attention.
-const (
-	AttentionNoWorkers    AttentionKind = "no-workers"     // a backlog, and no live worker
-	AttentionFailing      AttentionKind = "failing"        // a live worker cannot receive
-	AttentionBreaker      AttentionKind = "breaker"        // an open circuit breaker
-	AttentionUnhandled    AttentionKind = "unhandled-type" // a job type that no live worker handles
-	AttentionGrowing      AttentionKind = "growing"        // see Trend.Growing
-	AttentionDeadLetters  AttentionKind = "dead-letters"   // dead letters of the last 15 minutes
-	AttentionPaused       AttentionKind = "paused"         // a pause, shared or in one process
-	AttentionOverdue      AttentionKind = "overdue"        // see FleetOptions.Overdue
-	AttentionCrashing     AttentionKind = "crashing"       // processes of the queue are lost repeatedly
-	AttentionLimited      AttentionKind = "limited"        // the backlog keeps growing behind a limit
-	AttentionRestarting   AttentionKind = "restarting"     // shutdowns keep cancelling the same job
-	AttentionUncontrolled AttentionKind = "uncontrolled"   // workers do not obey a shared limit or pause
-
-	// Workers report the following kinds; see [settle.SymptomKind].
-	AttentionStalled      AttentionKind = "stalled"
-	AttentionHung         AttentionKind = "hung"
-	AttentionUnsettled    AttentionKind = "unsettled"
-	AttentionFailingJobs  AttentionKind = "failing-jobs"
-	AttentionLooping      AttentionKind = "looping"
-	AttentionDropping     AttentionKind = "dropping"
-	AttentionService      AttentionKind = "service"
-	AttentionStalledBatch AttentionKind = "stalled-batch"
-	AttentionSnoozing     AttentionKind = "snoozing"
-	AttentionUnchecked    AttentionKind = "unchecked"
-)
 
 func sortByUrgency(all []Attention) {
 	slices.SortStableFunc(all, func(a, b Attention) int { return symptom.KindOrder(a.Kind) - symptom.KindOrder(b.Kind) })
@@ -176,34 +145,34 @@ func (e *evidence) addSample(s sample) {
 
 // attention returns the conditions of the queue that need attention.
 func (e *evidence) attention(f *Fleet) (all []Attention) {
-	add := func(kind AttentionKind, name, format string, args ...any) {
+	add := func(kind settle.SymptomKind, name, format string, args ...any) {
 		all = append(all, Attention{Kind: kind, Queue: e.Name, Name: name, Text: fmt.Sprintf(format, args...), Severity: e.severityOf(kind, f.Now)})
 	}
 	switch fresh := f.Now.Sub(e.Sampled) < lostAfter; {
 	case len(e.live) > 0:
 	case e.consumers > 0, e.running && !e.lost && !e.stopped: // a worker that does not report
 		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) {
-			add(AttentionStalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
+			add(symptom.Stalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
 		}
 	case fresh && *e.Backlog > 0:
-		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is %s.%s", backlogText(*e.Backlog), unreported)
+		add(symptom.NoWorkers, "", "No live worker reports this queue, and its backlog is %s.%s", backlogText(*e.Backlog), unreported)
 	case !e.shared.Known: // Forget has removed the queue, or no worker ever reported it
 	case !fresh && (e.lost || e.stopped && f.Workers[0].State != WorkerLive): // a deploy may remove a queue
-		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is unknown.%s", unreported)
+		add(symptom.NoWorkers, "", "No live worker reports this queue, and its backlog is unknown.%s", unreported)
 	}
 	if n := e.crashes(f.Now); n >= minCrashes {
-		add(AttentionCrashing, "", "%d processes were lost one after the other, the last on %s (pid %d).", n, e.crashed[0].Host, e.crashed[0].PID)
+		add(symptom.Crashing, "", "%d processes were lost one after the other, the last on %s (pid %d).", n, e.crashed[0].Host, e.crashed[0].PID)
 	}
-	some := func(kind AttentionKind, text string, has func(WorkerQueue) bool) {
+	some := func(kind settle.SymptomKind, text string, has func(WorkerQueue) bool) {
 		if found := slices.DeleteFunc(slices.Clone(e.live), func(q WorkerQueue) bool { return !has(q) }); len(found) > 0 {
 			add(kind, "", "%s in %d of %d live subscriptions%s", text, len(found), len(e.live), sentenceEnd(found[0].Err))
 		}
 	}
-	some(AttentionFailing, "Receiving fails", func(q WorkerQueue) bool {
+	some(symptom.Failing, "Receiving fails", func(q WorkerQueue) bool {
 		return q.State == settle.StateLost.String() || q.State == settle.StateRefused.String() ||
 			q.State == settle.StateOpening.String() && q.Err != ""
 	})
-	some(AttentionBreaker, "The circuit breaker is open", func(q WorkerQueue) bool { return q.Breaker })
+	some(symptom.Breaker, "The circuit breaker is open", func(q WorkerQueue) bool { return q.Breaker })
 	var unhandled []string
 	for _, q := range e.live {
 		unhandled = append(unhandled, q.Unhandled...)
@@ -212,7 +181,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 		if !slices.ContainsFunc(e.live, func(q WorkerQueue) bool {
 			return slices.Contains(q.Types, name) || (q.Types == nil || name == "") && !slices.Contains(q.Unhandled, name)
 		}) {
-			add(AttentionUnhandled, name, "No live worker reports a handler for the job type %q.%s", name, unreported)
+			add(symptom.Unhandled, name, "No live worker reports a handler for the job type %q.%s", name, unreported)
 		}
 	}
 	switch {
@@ -221,18 +190,18 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 	case !e.paused() && slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited }):
 		all = append(all, e.limitedAttention())
 	default:
-		add(AttentionGrowing, "", "The backlog has reached %s and is %v.", backlogText(*e.Backlog), e.Trend)
+		add(symptom.Growing, "", "The backlog has reached %s and is %v.", backlogText(*e.Backlog), e.Trend)
 	}
 	if n := max(e.counted, e.arrived); n > 0 {
-		add(AttentionDeadLetters, "", "New dead letters in the last 15 minutes: %d.", n)
+		add(symptom.DeadLetters, "", "New dead letters in the last 15 minutes: %d.", n)
 	}
 	switch until := e.shared.PausedUntil; {
 	case !until.IsZero():
-		add(AttentionPaused, "", "The queue is paused in all processes until %s.", until.UTC().Format(time.RFC3339))
+		add(symptom.Paused, "", "The queue is paused in all processes until %s.", until.UTC().Format(time.RFC3339))
 	case e.shared.Paused:
-		add(AttentionPaused, "", "The queue is paused in all processes until it is resumed.")
+		add(symptom.Paused, "", "The queue is paused in all processes until it is resumed.")
 	default:
-		some(AttentionPaused, "The queue is paused", func(q WorkerQueue) bool { return q.Paused })
+		some(symptom.Paused, "The queue is paused", func(q WorkerQueue) bool { return q.Paused })
 	}
 	return all
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // summedSource reports the sum of its messages instead of the ready ones.
@@ -66,7 +67,7 @@ func TestAttention_DelayedMessagesAreNoGrowingBacklog(t *testing.T) {
 				f.advance(3 * time.Second)
 			}
 			state := f.overview(FleetOptions{})
-			assert.Equal(t, c.growing, slices.Contains(kinds(state), AttentionGrowing), state.Attention)
+			assert.Equal(t, c.growing, slices.Contains(kinds(state), symptom.Growing), state.Attention)
 			assert.Equal(t, c.growing, state.Queues[0].Trend.Growing)
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // This file reports limits that are too low, and limits and pauses that workers do not obey.
@@ -16,7 +17,7 @@ const maxNamedLimits = 3
 
 // limitedAttention describes a backlog that keeps growing while a limit delays messages.
 func (e *evidence) limitedAttention() Attention {
-	a := Attention{Kind: AttentionLimited, Queue: e.Name, Severity: settle.SeverityInfo}
+	a := Attention{Kind: symptom.Limited, Queue: e.Name, Severity: settle.SeverityInfo}
 	reached := e.shared.reachedLimits()
 	a.Text = fmt.Sprintf("Messages arrive faster than a limit admits them (%s). The backlog has reached %s and is %v.",
 		cmp.Or(nameLimits(reached), "Options.Rate"), backlogText(*e.Backlog), e.Trend)
@@ -70,7 +71,7 @@ func uncontrolled(q Queue, e *evidence) []Attention {
 	if len(q.Limits) > 0 {
 		setting = "limit (" + nameLimits(q.Limits) + ")"
 	}
-	a := Attention{Kind: AttentionUncontrolled, Queue: q.Name}
+	a := Attention{Kind: symptom.Uncontrolled, Queue: q.Name}
 	a.Text = fmt.Sprintf("The shared %s has no effect, because no worker with Runtime.Control consumes this queue. In every worker, use app.New with a database, or set Runtime.Control.", setting)
 	switch {
 	case !q.Known && (e == nil || !e.running):

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -25,7 +26,7 @@ var (
 	reportJob = job.Define[int]("report")
 )
 
-func kinds(f Fleet) (all []AttentionKind) {
+func kinds(f Fleet) (all []settle.SymptomKind) {
 	for _, a := range f.Attention {
 		all = append(all, a.Kind)
 	}
@@ -62,7 +63,7 @@ func TestAttention_BacklogGrowsWithoutWorkersAndThenShrinks(t *testing.T) {
 			f.advance(time.Second)
 		}
 		state = f.overview(FleetOptions{})
-		require.Equal(t, []AttentionKind{AttentionNoWorkers, AttentionGrowing}, kinds(state))
+		require.Equal(t, []settle.SymptomKind{symptom.NoWorkers, symptom.Growing}, kinds(state))
 		assert.Contains(t, state.Attention[0].Text, "do not report")
 		assert.InEpsilon(t, 300, state.Queues[0].Trend.PerMinute, .1)
 
@@ -98,7 +99,7 @@ func TestAttention_UsesDepthsOfTheCaller(t *testing.T) {
 			"db/failed":   {Ready: new(9)},
 			"jobs/old":    {Ready: new(9), InWork: new(1)}, // consumed by a process that does not report
 		}})
-		require.Equal(t, []AttentionKind{AttentionNoWorkers, AttentionGrowing, AttentionOverdue}, kinds(state))
+		require.Equal(t, []settle.SymptomKind{symptom.NoWorkers, symptom.Growing, symptom.Overdue}, kinds(state))
 		assert.Equal(t, []string{"db/mail", "db/mail", "nightly"}, []string{state.Attention[0].Queue, state.Attention[1].Queue, state.Attention[2].Name})
 	})
 }
@@ -111,7 +112,7 @@ func TestAttention_JobTypeWithoutAHandler(t *testing.T) {
 		require.NoError(t, err)
 		f.advance(15 * time.Second)
 		state := f.overview(FleetOptions{})
-		require.Equal(t, []AttentionKind{AttentionUnhandled}, kinds(state))
+		require.Equal(t, []settle.SymptomKind{symptom.Unhandled}, kinds(state))
 		assert.Equal(t, "report", state.Attention[0].Name)
 
 		newer := f.start(routerOf(emailJob, reportJob).Handler(), options(1))
@@ -164,19 +165,19 @@ func TestAttention_BreakerDeadLettersAndPauses(t *testing.T) {
 		f.publish(2, settle.Message{})
 		f.advance(15 * time.Second)
 		state := f.overview(FleetOptions{})
-		require.Equal(t, []AttentionKind{AttentionBreaker, AttentionDeadLetters}, kinds(state))
+		require.Equal(t, []settle.SymptomKind{symptom.Breaker, symptom.DeadLetters}, kinds(state))
 		assert.Contains(t, state.Attention[0].Text, "bank is down")
 		assert.Contains(t, state.Attention[1].Text, ": 2.")
 
 		_, err := deadletter.Delete(t.Context(), f.queue.DeadLetters("jobs.dead"), deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
 		f.advance(time.Minute)
-		assert.Equal(t, []AttentionKind{AttentionBreaker}, kinds(f.overview(FleetOptions{})), "the dead letters were deleted")
+		assert.Equal(t, []settle.SymptomKind{symptom.Breaker}, kinds(f.overview(FleetOptions{})), "the dead letters were deleted")
 		require.NoError(t, f.broker.Queue("jobs.dead").Publish(t.Context(), settle.Message{}))
 		f.advance(time.Minute)
-		assert.Contains(t, kinds(f.overview(FleetOptions{})), AttentionDeadLetters, "of a process that does not report")
+		assert.Contains(t, kinds(f.overview(FleetOptions{})), symptom.DeadLetters, "of a process that does not report")
 		f.advance(deadLetterWindow)
-		assert.NotContains(t, kinds(f.overview(FleetOptions{})), AttentionDeadLetters)
+		assert.NotContains(t, kinds(f.overview(FleetOptions{})), symptom.DeadLetters)
 
 		require.NoError(t, f.start(ack, options(1)).Pause(t.Context()))
 		f.advance(15 * time.Second)
@@ -194,7 +195,7 @@ func TestAttention_WorkerCannotReceive(t *testing.T) {
 		})
 		sqltest.Exec(t, f.db.Database(), "DROP TABLE jobs")
 		f.advance(time.Minute)
-		assert.Equal(t, []AttentionKind{AttentionFailing}, kinds(f.overview(FleetOptions{})))
+		assert.Equal(t, []settle.SymptomKind{symptom.Failing}, kinds(f.overview(FleetOptions{})))
 	})
 }
 

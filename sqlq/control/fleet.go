@@ -221,7 +221,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 	}
 	reported := slices.DeleteFunc(reportedAttention(f.Workers), func(a Attention) bool {
 		// All workers' types together give a better answer, so a report can only confirm it.
-		return a.Kind == AttentionUnhandled && !slices.ContainsFunc(f.Attention, a.sameSubject)
+		return a.Kind == symptom.Unhandled && !slices.ContainsFunc(f.Attention, a.sameSubject)
 	})
 	f.complete(o, slices.Concat(reported, lostServices(f.Workers, queueServices, f.Now), restartingJobs(stored, f.Now)))
 	f.Attention = slices.DeleteFunc(f.Attention, func(a Attention) bool { return exempt.rows[digest(a.Queue)].revision != 0 })
@@ -243,10 +243,10 @@ func Assess(o FleetOptions) Fleet {
 		case e.Backlog == nil, *e.Backlog == 0, e.running:
 		case counted:
 			text := fmt.Sprintf("The queue has no consumer, and its backlog is %s.", backlogText(*e.Backlog))
-			f.Attention = append(f.Attention, Attention{Kind: AttentionNoWorkers, Queue: name, Text: text, Severity: urgentIf(e.abandoned(f.Now))})
+			f.Attention = append(f.Attention, Attention{Kind: symptom.NoWorkers, Queue: name, Text: text, Severity: urgentIf(e.abandoned(f.Now))})
 		case d.InWork != nil && d.Age != nil && *d.Age >= symptom.DefaultAfter:
 			text := fmt.Sprintf("The oldest due message has waited for %v, and none is running.", d.Age.Round(time.Second))
-			f.Attention = append(f.Attention, Attention{Kind: AttentionStalled, Queue: name, Text: text})
+			f.Attention = append(f.Attention, Attention{Kind: symptom.Stalled, Queue: name, Text: text})
 		}
 	}
 	f.complete(o, nil)
@@ -256,7 +256,7 @@ func Assess(o FleetOptions) Fleet {
 // complete adds the conditions that workers and the caller have found, and sorts f.Attention.
 func (f *Fleet) complete(o FleetOptions, reported []Attention) {
 	for _, name := range o.Overdue {
-		f.Attention = append(f.Attention, Attention{Kind: AttentionOverdue, Name: name, Text: "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, dismiss it with `settle schedules -forget`."})
+		f.Attention = append(f.Attention, Attention{Kind: symptom.Overdue, Name: name, Text: "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, dismiss it with `settle schedules -forget`."})
 	}
 	for _, a := range slices.Concat(reported, o.Attention) {
 		switch i := slices.IndexFunc(f.Attention, a.sameSubject); {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -66,8 +67,8 @@ func TestAttention_RemovedQueueOfAKilledWorker(t *testing.T) {
 		require.Len(t, items, 1)
 		assert.Equal(t, purged.Retention(keep).Name(), items[0].Name, "no queue's item covers this service")
 
-		assert.Contains(t, kinds(f.overview(FleetOptions{})), AttentionNoWorkers)
+		assert.Contains(t, kinds(f.overview(FleetOptions{})), symptom.NoWorkers)
 		require.NoError(t, f.ctl.Forget(t.Context(), "jobs/acme"))
-		assert.NotContains(t, kinds(f.overview(FleetOptions{})), AttentionNoWorkers)
+		assert.NotContains(t, kinds(f.overview(FleetOptions{})), symptom.NoWorkers)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -27,7 +28,7 @@ func TestAttention_AddedQueueThatCannotOpen(t *testing.T) {
 		f.start(ack, options(1)).rt.Handle(unreachable{f.broker.Queue("later")}, ack, options(1))
 		f.advance(15 * time.Second)
 		state := f.overview(FleetOptions{})
-		require.Equal(t, []AttentionKind{AttentionFailing}, kinds(state))
+		require.Equal(t, []settle.SymptomKind{symptom.Failing}, kinds(state))
 		assert.Contains(t, state.Attention[0].Text, "connection refused")
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -205,7 +206,7 @@ func TestWorkers_LostWithin30Seconds(t *testing.T) {
 		f.advance(5 * time.Second)
 		state := f.overview(FleetOptions{})
 		assert.Equal(t, WorkerLost, state.Workers[0].State)
-		require.Equal(t, []AttentionKind{AttentionNoWorkers}, kinds(state))
+		require.Equal(t, []settle.SymptomKind{symptom.NoWorkers}, kinds(state))
 		assert.Contains(t, state.Attention[0].Text, "backlog is unknown")
 		assert.Empty(t, f.overview(FleetOptions{Depths: map[string]settle.Depth{"jobs": {Ready: new(0)}}}).Attention)
 	})

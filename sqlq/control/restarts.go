@@ -74,7 +74,7 @@ func restartingJobs(reports []storedReport, now time.Time) (all []Attention) {
 		if len(times) < minRestarts || !running[job] && now.Sub(last.At) > restartGap {
 			continue
 		}
-		a := Attention{Kind: AttentionRestarting, Queue: job.Queue, Name: job.Type, MessageID: job.ID, Since: times[0].At}
+		a := Attention{Kind: symptom.Restarting, Queue: job.Queue, Name: job.Type, MessageID: job.ID, Since: times[0].At}
 		a.Text = fmt.Sprintf("%d shutdowns have cancelled the same job (%s). Let it finish before the next deploy, raise Runtime.DrainTimeout, or divide it into steps.",
 			len(times), cmp.Or(job.Type, "no type"))
 		if last.Moved {

@@ -17,20 +17,20 @@ const (
 )
 
 // severityOf returns the severity of a condition that Fleet has found, or "" for the default of its kind.
-func (e *evidence) severityOf(kind AttentionKind, now time.Time) settle.Severity {
+func (e *evidence) severityOf(kind settle.SymptomKind, now time.Time) settle.Severity {
 	switch kind {
-	case AttentionFailing, AttentionUnhandled: // once it has lasted, a worker reports it as urgent
+	case symptom.Failing, symptom.Unhandled: // once it has lasted, a worker reports it as urgent
 		return settle.SeverityWarning
-	case AttentionNoWorkers:
+	case symptom.NoWorkers:
 		return urgentIf(!e.paused() && e.abandoned(now))
-	case AttentionStalled:
+	case symptom.Stalled:
 		return urgentIf(!e.paused())
-	case AttentionGrowing: // otherwise the item of the cause decides
+	case symptom.Growing: // otherwise the item of the cause decides
 		return urgentIf(len(e.live) > 0 && !e.paused())
-	case AttentionDeadLetters:
+	case symptom.DeadLetters:
 		dead := min(e.Recent.DeadLettered, int64(e.counted)) // counted falls after a redrive
 		return urgentIf(dead >= manyDeadLetters && dead > e.Recent.Completed+e.Recent.Dropped)
-	case AttentionPaused:
+	case symptom.Paused:
 		return urgentIf(e.paused() && e.shared.PausedUntil.IsZero() && e.Age != nil && *e.Age >= forgottenPause)
 	}
 	return ""

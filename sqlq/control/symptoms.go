@@ -28,7 +28,7 @@ const (
 // control table.
 func AttentionOf(rt *settle.Runtime) (all []Attention) {
 	for _, s := range rt.Symptoms() {
-		a := Attention{Kind: AttentionKind(s.Kind), Name: storable(s.Name), Text: s.Text, MessageID: storable(s.MessageID), Since: s.Since.UTC()}
+		a := Attention{Kind: s.Kind, Name: storable(s.Name), Text: s.Text, MessageID: storable(s.MessageID), Since: s.Since.UTC()}
 		a.Severity = s.Severity
 		if s.Subscription != nil {
 			a.Queue = s.Subscription.Status().Place.ControlName()
@@ -202,7 +202,7 @@ func lostServices(workers []Worker, queueServices map[string][]string, now time.
 			if !replaced && !slices.Contains(queueServices[w.ID], name) {
 				text := fmt.Sprintf("No live process runs this service. %s (pid %d) did, and is lost.", w.Host, w.PID)
 				severity := urgentIf(now.Sub(w.Seen) >= symptom.DefaultAfter) // it may be restarting
-				all = append(all, Attention{Kind: AttentionService, Name: name, Text: text, Since: w.Seen, Severity: severity})
+				all = append(all, Attention{Kind: symptom.Service, Name: name, Text: text, Since: w.Seen, Severity: severity})
 			}
 		}
 	}

@@ -17,7 +17,7 @@ func Problems(ctx context.Context, store *schedule.Store) ([]control.Attention, 
 	if err != nil || n == 0 {
 		return nil, err
 	}
-	a := control.Attention{Kind: control.AttentionService, Name: store.Name(), Text: symptom.StoreText(n, example.Name)}
+	a := control.Attention{Kind: symptom.Service, Name: store.Name(), Text: symptom.StoreText(n, example.Name)}
 	if example.Err != nil {
 		a.Err = example.Err.Error()
 	} else {
