@@ -40,9 +40,9 @@ const (
 type jobType struct {
 	name      string
 	completed int64
-	longest   time.Duration     // of the runs that were not hung
-	episodes  map[Kind]*episode // by kind
-	snoozes   *snoozes          // may be nil
+	longest   time.Duration // of the runs that were not hung
+	episodes  map[Kind]*episode
+	snoozes   *snoozes // may be nil
 }
 
 // DefaultAfter is the default of Thresholds.After.

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -262,11 +261,10 @@ func (s *store) sweep(ctx context.Context, queueID string) error {
 	for len(changes) > 0 && err == nil {
 		part := changes[:s.sweepSize.Rows(min(len(changes), maxIDs))]
 		changes = changes[len(part):]
-		began := time.Now()
-		_, err = s.sweepSize.Measure(func() (int64, error) { return int64(len(part)), s.swap(ctx, part) })
-		if s.DB.OneWriter { // other processes need the write lock for their renewals
-			ctxtime.Sleep(ctx, time.Since(began))
-		}
+		err = database.Paced(ctx, s.DB, func() error {
+			_, err := s.sweepSize.Measure(func() (int64, error) { return int64(len(part)), s.swap(ctx, part) })
+			return err
+		})
 	}
 	return err
 }

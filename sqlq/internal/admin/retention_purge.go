@@ -46,9 +46,9 @@ type purge struct {
 	own   string         // the group of the queue whose dead letters these are
 	start *purgePosition // run advances it
 
-	background bool  // run by the service, so it yields to other calls
-	skipped    int64 // deletions that left their row behind without an error
-	rest       purgepass.Rest
+	background bool          // run by the service, so it yields to other calls
+	skipped    int64         // deletions that left their row behind without an error
+	pace       database.Pace // on every database, so that a backlog does not crowd out other writers
 }
 
 // purgePosition is where the next purge of one kind starts.
@@ -245,8 +245,12 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 		if start.Interrupted() {
 			return deleted, nil
 		}
-		p.rest.Begin()
-		ids, last, err := p.find(ctx, w.ranges[0], w.at)
+		var ids []any
+		var last any
+		err := p.pace.Step(ctx, func() (err error) {
+			ids, last, err = p.find(ctx, w.ranges[0], w.at)
+			return err
+		})
 		if err != nil {
 			return deleted, err
 		}
@@ -261,9 +265,6 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 			continue
 		}
 		w.at.advance(last, len(ids)-int(n))
-		if err := p.rest.Wait(ctx); err != nil {
-			return deleted, err
-		}
 	}
 	start.time = start.walk.cutoff
 	start.walk = nil
@@ -330,15 +331,13 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 	}
 	op := database.Operation{DB: p.db, Name: "purge", Table: p.l.Name, Logger: logs.Of(ctx)}
 	deleteRange := p.start.size.Split(func(from, to int) error {
-		n, err := p.delete(ctx, ids[from:to])
-		if err != nil {
+		return p.pace.Step(ctx, func() error {
+			n, err := p.delete(ctx, ids[from:to])
+			if err == nil {
+				deleted += n
+			}
 			return err
-		}
-		deleted += n
-		if to == len(ids) { // run rests, if there is another page
-			return nil
-		}
-		return p.rest.Wait(ctx)
+		})
 	})
 	for _, failed := range op.Apart(len(ids), func(from, to int) error {
 		err := deleteRange(from, to)

@@ -62,7 +62,7 @@ type Database struct {
 	merges   gather.Group[admission.Call, *mergedQuery]
 	lineOnce sync.Once
 	line     *admission.Line // see [Line]
-	pace     pace            // see [Paced]
+	pace     Pace            // see [Paced]
 
 	readsReplica atomic.Bool // a replica has answered a read
 

@@ -2,11 +2,8 @@ package purgepass
 
 import (
 	"cmp"
-	"context"
 	"sync"
 	"time"
-
-	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 const (
@@ -130,20 +127,4 @@ func (s *Sizer) Split(part func(from, to int) error) func(from, to int) error {
 		}
 		return nil
 	}
-}
-
-// Rest keeps a purge idle for half of the time, so that a backlog does not crowd out other writers.
-type Rest struct{ since time.Time }
-
-// Begin notes that work has begun.
-func (r *Rest) Begin() { r.since = time.Now() }
-
-// Wait sleeps for as long as the work since Begin or the last Wait has taken. It returns the cause if
-// ctx ends first.
-func (r *Rest) Wait(ctx context.Context) error {
-	defer r.Begin()
-	if !ctxtime.Sleep(ctx, time.Since(r.since)) {
-		return context.Cause(ctx)
-	}
-	return nil
 }

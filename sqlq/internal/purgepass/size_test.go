@@ -114,16 +114,3 @@ func TestSplit_RepeatsNoPartThatHasSucceeded(t *testing.T) {
 	require.NoError(t, deleteRange(7, 12))
 	assert.Equal(t, [][]int{{0, 4}, {4, 8}, {4, 6}, {6, 7}, {7, 11}, {11, 12}}, parts)
 }
-
-func TestRest_LastsAsLongAsTheWork(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var r Rest
-		r.Begin()
-		for _, work := range []time.Duration{time.Second, 3 * time.Second} {
-			time.Sleep(work)
-			began := time.Now()
-			require.NoError(t, r.Wait(t.Context()))
-			assert.Equal(t, work, time.Since(began))
-		}
-	})
-}
