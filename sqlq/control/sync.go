@@ -246,7 +246,7 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 		}
 		state.rewind(snap, &s.limit, g.member.Batch)
 		turn.rewind(snap)
-		s.blockedSince -= snap.stepSince(s.blockedSince)
+		s.blockedSince -= snap.setBackSince(s.blockedSince)
 		p, store := s.plan(&state, g, demands[s], s.yields(&turn, g.id, snap.now), now, snap.now)
 		if store {
 			state.recordDebt(snap.now)

@@ -41,17 +41,17 @@ type job struct {
 
 // tries is what a settlement keeps from one try to the next.
 type tries struct {
-	unsure   bool   // a try may have committed
-	asks     int    // tries spent waiting to count the attempt
-	fit      fit    // how much of a cause to store
-	waits    bool   // it may have blocked its last try, so it is settled alone
-	locked   bool   // another session held the row's lock at the last check
-	timeouts int    // how many tries have reached their time limit, or alone their lock timeout
-	failed   int64  // settler.accepted plus one when the row first failed alone, or 0
-	accepted string // the cancellation request that was accepted
-	undone   bool   // the handler's transaction did not commit
-	refund   bool   // because of an outage, so its attempt does not count
-	owed     error  // why the row must still be deferred, or nil
+	unsure        bool   // a try may have committed
+	asks          int    // tries spent waiting to count the attempt
+	fit           fit    // how much of a cause to store
+	waits         bool   // it may have blocked its last try, so it is settled alone
+	locked        bool   // another session held the row's lock at the last check
+	timeouts      int    // how many tries have reached their time limit, or alone their lock timeout
+	failedAtWrite int64  // settler.accepted plus one when the row first failed alone, or 0
+	accepted      string // the cancellation request that was accepted
+	undone        bool   // the handler's transaction did not commit
+	refund        bool   // because of an outage, so its attempt does not count
+	owed          error  // why the row must still be deferred, or nil
 }
 
 // queuedJob is a settlement that waits for the renewal of its row.

@@ -238,7 +238,7 @@ func (l *renewer) renewUnlocked(ctx context.Context, all []renewal) error {
 			return err
 		}
 		var free []*renewal
-		for n, ours := range h.mine {
+		for n, ours := range h.lockedByUs {
 			if ours {
 				free = append(free, of[n])
 			} else {

@@ -16,8 +16,21 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file handles rejected settlements. It finds the bad row, decides whether the row or the
-// server is at fault, and retries with a simpler statement.
+// This file decides what happens when the database does not apply a settlement.
+//
+// The rules:
+//
+//  1. One bad row must not fail the others. A failed group is repeated in halves until the bad rows are
+//     known. After a lock wait, the rows that nobody else has locked are settled first.
+//  2. The verdict matters more than its details. A rejected row is retried with a shorter cause, and then
+//     with none.
+//  3. A row is at fault only if the error says so, or if the row keeps failing while other writes succeed.
+//     Its error is then a [settle.RefusedError]. Any other failure is the server's, and is retried.
+//  4. A statement that changed no row has not settled it. A further query finds out why.
+//  5. An ack in a handler's transaction commits with it. If that fails, the row is freed for redelivery.
+//
+// For example, eight retries fail as a group, because a CHECK constraint rejects the long cause of one.
+// Halving settles the other seven (rule 1), and the eighth is stored with 50 bytes of its cause (rule 2).
 
 // settleFunc settles all the given rows or none of them.
 type settleFunc func([]*job) error
@@ -31,8 +44,8 @@ func allSettled(todo []*job) bool {
 	return !slices.ContainsFunc(todo, func(j *job) bool { return j.s.Err != nil })
 }
 
-// settleBisecting settles the rows of a failed group that are still held. It isolates the bad rows and
-// sets their errors.
+// settleBisecting applies rule 1 to the rows of a failed group that are still held. It settles the good
+// rows, and passes each bad one to settleAlone.
 func (s *settler) settleBisecting(todo []*job, group *fallback.Group, by settleFunc) {
 	before := s.accepted.Load()
 	var errs []error
@@ -44,21 +57,22 @@ func (s *settler) settleBisecting(todo []*job, group *fallback.Group, by settleF
 			}
 			return err
 		})
-		return cmp.Or(errs...) == nil && len(todo) == group.Size && allSettled(todo) // a lost row may be the bad one
+		// The group failed without need only if all its rows succeed now. A lost row may have been the bad one.
+		return cmp.Or(errs...) == nil && len(todo) == group.Size && allSettled(todo)
 	})
 	for i, err := range errs {
 		if err == nil {
 			continue
 		}
-		if j := todo[i]; len(todo) > 1 && j.failed == 0 {
-			j.failed = before + 1 // failed in a batch and then alone
+		if j := todo[i]; len(todo) > 1 && j.failedAtWrite == 0 {
+			j.failedAtWrite = before + 1 // it first failed with the group, so the halves that succeeded count for rule 3
 		}
 		s.settleAlone(todo[i], err, by)
 	}
 }
 
-// settleAlone retries a row that was rejected alone, storing less with its verdict. Transient
-// errors, such as a lock wait, do not reduce what is stored.
+// settleAlone applies rule 2 to a row that has failed alone with err. A transient error, such as a lock
+// wait, does not reduce what is stored.
 func (s *settler) settleAlone(j *job, err error, by settleFunc) {
 	rejection := err
 	for s.queue.DB.Refuses(err) && s.reduce(j) {
@@ -101,12 +115,15 @@ func (s *settler) reduce(j *job) bool {
 	return false
 }
 
-// setRejection sets the error of a row that failed alone. An error code that usually concerns the
-// whole database is trusted until another write succeeds while this row still fails. A timeout is
-// never a rejection.
+// setRejection applies rule 3, and sets the error of a row that has failed alone. A timeout is never the
+// row's fault.
+//
+// For example, "permission denied" usually concerns the whole table, so it is retried. But a policy or a
+// trigger can raise it for one row. If another write succeeds between two failures of the row, the row is
+// at fault. j.failedAtWrite remembers the count of accepted writes for that comparison.
 func (s *settler) setRejection(j *job, err error) {
 	r := j.row
-	passed := s.accepted.Load() + 1
+	nextWrite := s.accepted.Load() + 1
 	class := s.classify(err)
 	if a := j.s.Verdict.Action; (a == settle.ActionAck || a == settle.ActionDrop) && class.Misconfigured() {
 		s.unacked.add(r.id, err) // record early, because claims continue meanwhile
@@ -116,49 +133,54 @@ func (s *settler) setRejection(j *job, err error) {
 		j.s.Err = err
 	case !class.Answered, errors.Is(err, database.ErrWaited):
 		s.fail([]*job{j}, err)
-	case class.Kind == schema.Refused || j.failed != 0 && j.failed < passed:
+	case class.Kind == schema.Refused || j.failedAtWrite != 0 && j.failedAtWrite < nextWrite:
 		j.s.Err = &settle.RefusedError{Reason: class.Reason, Err: s.wrapError(j, err)}
 	default:
 		s.fail([]*job{j}, err)
 		if class.Kind == schema.SetUp {
 			j.s.Err = s.queue.DB.Dialect.Explain(s.source, s.wrapError(j, err))
 		}
-		j.failed = passed
+		j.failedAtWrite = nextWrite
 	}
 }
 
-// conclude marks touched rows as settled and determines what happened to the others.
+// conclude sets the results after a commit. A row that its statement changed is settled, and rule 4
+// applies to the others.
 func (s *settler) conclude(ctx context.Context, todo []*job) {
 	s.concludeOn(ctx, database.Primary(s.queue.DB), todo)
 }
 
+// concludeOn is like conclude, and reads through ex.
 func (s *settler) concludeOn(ctx context.Context, ex driver.Execer, todo []*job) {
-	passed := false
+	anySettled := false
 	for _, j := range todo {
 		j.s.Err = nil
 		switch {
 		case j.touched && j.row.standing() == inflight.Cancelled: // the event needed no write
 			j.s.Err = cancelledRow(s.source, j.row.id)
 		case j.touched:
-			passed = true
+			anySettled = true
 		default:
 			s.explainUntouched(ctx, ex, j)
 		}
 	}
-	if passed {
+	if anySettled {
 		s.accepted.Add(1)
 	}
 }
 
-// explainUntouched determines why a settlement matched no row: another consumer has it, an earlier
-// try committed without a response, or the write was suppressed.
+// explainUntouched applies rule 4 to a settlement that changed no row:
+//
+//   - If the row is still claimed, the write was suppressed, unless it would only have stored the same cause.
+//   - If an earlier try got no response and the claim has not lapsed, that try has committed.
+//   - Otherwise the row was cancelled, or another consumer has it.
 func (s *settler) explainUntouched(ctx context.Context, ex driver.Execer, j *job) {
-	there, err := s.stillClaimed(ctx, ex, j.row)
+	claimed, err := s.stillClaimed(ctx, ex, j.row)
 	switch {
 	case err != nil:
 		s.fail([]*job{j}, fmt.Errorf("checking whether the row is still claimed: %w", err))
-	case there && s.stmts.OnlyCause[s.event(j)]: // a caller's pool may count only changed rows
-	case there:
+	case claimed && s.stmts.OnlyCause[s.event(j)]: // a caller's pool may count only changed rows
+	case claimed:
 		j.s.Err = s.suppressedError(j)
 	case !j.unsure || !s.holder.ours(j.row) || j.row.standing() == inflight.Cancelled:
 		j.s.Err = s.lossReason(ctx, j.row)
@@ -184,6 +206,7 @@ func (s *settler) unconfirmedResult(ctx context.Context, ex driver.Execer, j *jo
 	return nil
 }
 
+// ErrSuppressed reports that a trigger, rule or policy has kept a statement from changing its row.
 var ErrSuppressed = errors.New("the statement succeeded but left the row unchanged")
 
 // suppressedError returns the error for a row that is still owned but was not changed.
@@ -233,10 +256,11 @@ func (s *settler) deferRejectedWith(ctx context.Context, run driver.Run, todo []
 // errTxFailed attributes a failed commit to the handler.
 var errTxFailed = errors.New("handler transaction aborted by a failed statement or a rollback; wrap statements that may fail in a savepoint")
 
-// ackTx applies an ack in the handler's transaction and commits. After an error, open reports that
-// the transaction is still open, and refused that the settlement is at fault rather than the
-// handler. With deferred, it checks deferred constraints before the commit, so that a violation
-// leaves the transaction open.
+// ackTx applies an ack in the handler's transaction and commits (rule 5). With deferred, it checks deferred
+// constraints before the commit, so that a violation leaves the transaction open.
+//
+// After an error, open reports that the transaction is still open. refused reports that the change to the
+// queue row is at fault, and not the handler's writes.
 func (s *settler) ackTx(ctx context.Context, tx driver.Tx, j *job, deferred bool, after ...driver.Step) (open, refused bool, err error) {
 	if tx.Spoiled() {
 		return true, false, errTxFailed
@@ -245,8 +269,8 @@ func (s *settler) ackTx(ctx context.Context, tx driver.Tx, j *job, deferred bool
 		return true, s.queue.DB.Answered(err), err
 	}
 	if !j.touched {
-		there, err := s.stillClaimed(ctx, tx, j.row)
-		if there {
+		claimed, err := s.stillClaimed(ctx, tx, j.row)
+		if claimed {
 			return true, true, s.suppressedError(j)
 		}
 		return true, false, errors.Join(errUntouched, err)
@@ -357,10 +381,10 @@ func (s *settler) applyVerified(ctx context.Context, tx driver.Execer, todo []*j
 		if j.touched || s.stmts.OnlyCause[s.event(j)] {
 			continue
 		}
-		switch there, err := s.stillClaimed(ctx, tx, j.row); {
+		switch claimed, err := s.stillClaimed(ctx, tx, j.row); {
 		case err != nil:
 			return err
-		case there:
+		case claimed:
 			return s.suppressedError(j)
 		}
 	}
@@ -373,14 +397,16 @@ func cleanupContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), database.PingTimeout)
 }
 
-// held is the result of a statement that skips locked rows.
-type held struct {
-	mine map[int]bool // the entries that their deliveries still own; true if now locked by us
+// ownedRows is the result of a statement that skips locked rows.
+type ownedRows struct {
+	// lockedByUs has the index of each entry whose delivery still owns its row. The value is false if another
+	// session holds the row's lock.
+	lockedByUs map[int]bool
 }
 
 // lockFreeStep returns the step that locks the rows that are available without waiting.
-func (s *settler) lockFreeStep(st *schema.Statement, e *entries) (driver.Step, *held) {
-	h := &held{mine: make(map[int]bool, e.len())}
+func (s *settler) lockFreeStep(st *schema.Statement, e *entries) (driver.Step, *ownedRows) {
+	h := &ownedRows{lockedByUs: make(map[int]bool, e.len())}
 	step := s.step(st, e, nil)
 	step.Rows = func(rows driver.Rows) error {
 		for rows.Next() {
@@ -388,14 +414,15 @@ func (s *settler) lockFreeStep(st *schema.Statement, e *entries) (driver.Step, *
 			if err := rows.Scan(&n, &locked); err != nil {
 				return err
 			}
-			h.mine[n] = locked == 1
+			h.lockedByUs[n] = locked == 1
 		}
 		return nil
 	}
 	return step, h
 }
 
-// settleUnlocked settles the rows that nobody else has locked, and leaves the others for a retry.
+// settleUnlocked applies rule 1 after a lock wait. It settles the rows that nobody else has locked, and
+// leaves the others for a retry. For example, an operator's open transaction on one row delays only that row.
 func (s *settler) settleUnlocked(ctx context.Context, todo []*job, until time.Duration) {
 	e := &entries{}
 	for _, j := range todo {
@@ -411,7 +438,7 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, until time.Du
 			if err := ex.Batch(ctx, []driver.Step{step}); err != nil {
 				return err
 			}
-			for n, ours := range h.mine {
+			for n, ours := range h.lockedByUs {
 				if ours {
 					e.jobs[n].unsure = false // unchanged since the claim, and the cancelled statement can no longer change it
 					free = append(free, e.jobs[n])

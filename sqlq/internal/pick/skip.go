@@ -14,8 +14,8 @@ type skipper struct {
 	scanner
 	marks map[value]bound // the first skipped row of each value
 
-	backlogs map[value]int // the rows of each marked value that the frontier has passed
-	overtook bool          // the last search served small backlogs first
+	backlogs   map[value]int // the rows of each marked value that the frontier has passed
+	smallFirst bool          // the last search served small backlogs first
 }
 
 // While values are excluded, only the sweeps find expired leases, so they are frequent.
@@ -100,7 +100,7 @@ func (k *skipper) search(ctx context.Context, s *search) (end bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := k.overtake(ctx, s); err != nil {
+	if err := k.addSmallBacklogs(ctx, s); err != nil {
 		return false, err
 	}
 	return k.readExcept(ctx, s, s.set)
