@@ -1,11 +1,60 @@
 package schedule
 
-// This file has the rules by which a stored schedule records its last job, and what it has skipped since.
+import (
+	"errors"
+	"time"
+
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file has the rules by which a stored schedule records its last job, and what it has skipped since. It
+// does no I/O.
+
+// LastJob is the latest job that a stored schedule has enqueued.
+type LastJob struct {
+	// ID is the row id that a queue's Get method takes. It is empty if the target is an outbox, if the worker
+	// may not read the queue table, or if a worker of an older release has enqueued the job.
+	ID string
+	// Queue is the queue or destination to which the job was sent.
+	Queue string
+	// Table and TableSchema name the queue table. They are empty for an outbox.
+	Table, TableSchema string
+	// Manual reports that [Store.RunNow] or [Store.RunOnce] has requested the job.
+	Manual bool
+
+	// State is the job's current state. It is empty if the job has no ID, is Gone, or Err is set.
+	State sqlq.JobState
+	// Final is how the job has ended, if the table has the job record.
+	Final sqlq.FinalState
+	// Attempts is the number of deliveries so far, and Cause the error of the latest.
+	Attempts int
+	Cause    string
+	// Gone reports that the job was purged or deleted. Some tables delete a job when it completes.
+	Gone bool
+	// Err is why the job's state could not be read, or nil.
+	Err error
+}
+
+// SkipReason is why an instant has enqueued no job.
+type SkipReason string
+
+// The reasons for skipping an instant.
+const (
+	SkipDuplicate SkipReason = "duplicate" // the job's unique key was taken
+	SkipMissed    SkipReason = "missed"    // with MissedNone, it could not be enqueued within a minute
+)
+
+// NeedsAttention reports whether the schedule fails, is overdue or blocked, or has a dead letter as its last
+// job. A paused schedule needs attention only if the job of a RunNow fails or is overdue.
+func (s *Stored) NeedsAttention() bool {
+	if s.Paused {
+		return s.Overdue || s.RunRequested && s.Err != nil
+	}
+	return s.Overdue || s.Err != nil || s.Blocked || s.LastJob.State == sqlq.JobDead
+}
 
 // storedLink has the columns that link a schedule to its jobs.
 type storedLink struct {
-	// linked is the row's last instant when the link was written. It differs once a worker of an older
-	// release, which does not know these columns, has advanced the row.
 	linked   stamp
 	lastJob  storedRun
 	jobTable jobTable // has the jobs lastJob.id and skips.holder
@@ -31,11 +80,71 @@ type storedSkips struct {
 	holder   string     // the id of the job that held the unique key last
 }
 
-// SkipReason is why an instant has enqueued no job.
-type SkipReason string
+// unlink replaces a link that a worker of an older release has outdated. Such a worker records only the instant.
+func (s *storedState) unlink() { s.storedLink = storedLink{lastJob: storedRun{instant: s.last}} }
 
-// The reasons for skipping an instant.
-const (
-	SkipDuplicate SkipReason = "duplicate" // the job's unique key was taken
-	SkipMissed    SkipReason = "missed"    // with MissedNone, it could not be enqueued within a minute
-)
+// maxCounted is the most missed instants that one outage adds to a schedule's count.
+const maxCounted = 1000
+
+// miss counts the instants of w from first until before end as missed.
+func (s *storedState) miss(w When, first, end time.Time) {
+	for at, n := first, 0; !at.IsZero() && at.Before(end) && n < maxCounted; at, n = w.Next(at), n+1 {
+		s.skips.instants++
+		s.skips.reason = SkipMissed
+	}
+}
+
+// record notes a run that was published to a table. For a duplicate, run.id is the job that holds the key.
+func (s *storedState) record(run storedRun, table jobTable, duplicate bool) {
+	if len(run.id) > maxName {
+		run.id = ""
+	}
+	if table != s.jobTable { // the id would name another job
+		s.jobTable = table
+		s.lastJob.id = ""
+	}
+	if !duplicate {
+		s.lastJob = run
+		s.skips = storedSkips{}
+		s.lastError = ""
+		return
+	}
+	s.skips.holder = run.id
+	if run.manual {
+		s.skips.request = run.instant
+		return
+	}
+	s.skips.instants++
+	s.skips.reason = SkipDuplicate
+}
+
+// describe sets the fields of a schedule that follow from its link and from the jobs of its table.
+func (l *storedLink) describe(s *Stored, jobs foundJobs) {
+	s.Last = l.lastJob.instant.orZero()
+	s.LastJob = jobs.state(l.lastJob.id, l.lastJob.queue)
+	s.LastJob.Queue = l.lastJob.queue
+	s.LastJob.Table = l.jobTable.name
+	s.LastJob.TableSchema = l.jobTable.schema
+	s.LastJob.Manual = l.lastJob.manual
+	s.Skipped = int(l.skips.instants)
+	s.SkipReason = l.skips.reason
+	s.RunSkipped = l.skips.request.orZero()
+	s.KeyHolder = l.skips.holder
+	if l.skips.reason != SkipDuplicate {
+		return
+	}
+	// An overlap with a job that does its work is what a unique key is for. Other jobs that take the key
+	// again and again starve the schedule, however they end.
+	holder := jobs.state(l.skips.holder, l.lastJob.queue)
+	ended := holder.Gone || holder.State == sqlq.JobCompleted || holder.State == sqlq.JobDead
+	working := holder.State == sqlq.JobRunning && holder.Cause == ""
+	s.Blocked = !ended && !working || holder.ID != l.lastJob.id && l.skips.instants > 1
+}
+
+// err returns the error of the latest enqueue that has failed, or nil.
+func (s *storedState) err() error {
+	if s.failures == 0 {
+		return nil
+	}
+	return errors.New(s.lastError)
+}

@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -29,6 +30,7 @@ type storedRow struct {
 	name string
 	storedDefinition
 	storedState
+	endsWithRequest bool // the last job of advance is that of a RunNow; it has no column
 
 	queueOrigin int64
 	start, end  stamp // empty for none
@@ -41,11 +43,11 @@ type storedState struct {
 	// upcoming lists the next instants, separated by spaces. The schedule's times continue from the last of
 	// them. Any others were due when a put changed those times. It is empty during a pause.
 	upcoming  string
-	last      stamp // empty before the first instant
-	requested stamp // the time of a pending RunNow, or empty
-	due       int64 // when a worker claims the row, in Unix microseconds; 0 means never
-	failures  int64 // consecutive
-	lastError string
+	last      stamp  // empty before the first instant
+	requested stamp  // the time of a pending RunNow, or empty
+	due       int64  // when a worker claims the row, in Unix microseconds; 0 means never
+	failures  int64  // consecutive
+	lastError string // it stays until a job is enqueued
 
 	lastRunOnce stamp
 	storedLink
@@ -103,7 +105,6 @@ func (s *storedState) plan(instants ...time.Time) {
 // retryNow ends any backoff, and makes the row due at its first run.
 func (s *storedState) retryNow() {
 	s.failures = 0
-	s.lastError = ""
 	s.due = 0
 	if first := s.firstRun(); !first.IsZero() {
 		s.due = first.Add(time.Microsecond - 1).UnixMicro()
@@ -203,6 +204,15 @@ func (r *storedRow) requestRun(now time.Time) error {
 	return nil
 }
 
+// requestOnce is like requestRun, unless another request has followed the one at last.
+func (r *storedRow) requestOnce(last, now time.Time) error {
+	if !r.lastRunOnce.orZero().Equal(last) {
+		return ErrAlreadyRun
+	}
+	r.lastRunOnce = stamp(formatTime(slices.MaxFunc([]time.Time{now, last.Add(time.Microsecond)}, time.Time.Compare)))
+	return r.requestRun(now)
+}
+
 // advance returns the jobs that are due, and moves the row past them. An error leaves the row unchanged.
 func (r *storedRow) advance(w cachedWhen, now time.Time) ([]settle.Message, error) {
 	job, jobErr := r.job()
@@ -218,6 +228,12 @@ func (r *storedRow) advance(w cachedWhen, now time.Time) ([]settle.Message, erro
 		line := timeline{listed, w}
 		var until time.Time
 		runs, until = due(line, Missed(r.missed), line.start(), now)
+		switch {
+		case len(runs) == 0:
+			r.miss(line, listed[0], until.Add(1))
+		case job.Unique.Key != "": // otherwise the job resets the count
+			r.miss(line, listed[0], runs[0])
+		}
 		r.last = stamp(formatTime(until))
 		if listed = slices.DeleteFunc(listed, func(at time.Time) bool { return !at.After(until) }); len(listed) == 0 {
 			listed = append(listed, w.Next(until))
@@ -225,6 +241,7 @@ func (r *storedRow) advance(w cachedWhen, now time.Time) ([]settle.Message, erro
 	}
 	if requested := r.requested.orZero(); !requested.IsZero() {
 		runs = append(runs, requested)
+		r.endsWithRequest = true
 	}
 	r.requested = ""
 	r.plan(listed...)
@@ -254,19 +271,16 @@ func (s *storedState) fail(cause error, now time.Time) {
 	const maxDoublings = 16
 	delay := min(firstRetry<<min(max(s.failures, 0), maxDoublings), lastRetry)
 	s.failures++
-	s.lastError = strings.ToValidUTF8(display.Cut(cause.Error(), maxStoredError), "\uFFFD")
+	s.lastError = cmp.Or(strings.ToValidUTF8(display.Cut(cause.Error(), maxStoredError), "\uFFFD"), "unknown error")
 	s.due = now.Add(delay).UnixMicro()
 }
 
 // stored returns the row as Get and List do.
 func (r *storedRow) stored(w When, now time.Time) Stored {
 	first := r.firstRun()
-	s := Stored{
+	return Stored{
 		Name: r.name, When: w, Queue: r.queue, Job: r.job, Missed: Missed(r.missed), Paused: r.paused,
 		Last: r.last.orZero(), Next: r.next(), RunRequested: r.requested != "", Overdue: !first.IsZero() && now.Sub(first) > missedAfter,
+		Err: r.err(), LastRunOnce: r.lastRunOnce.orZero(),
 	}
-	if r.failures > 0 {
-		s.Err = errors.New(r.lastError)
-	}
-	return s
 }

@@ -41,16 +41,33 @@ type Stored struct {
 
 	// Put ignores the remaining fields.
 
-	// Last is the latest instant that was enqueued or skipped, or zero.
+	// Last is the instant of the latest job that was enqueued, or zero. For [Store.RunNow], it is the time of
+	// that call.
 	Last time.Time
+	// LastJob is that job.
+	LastJob LastJob
+	// Skipped counts the instants that have enqueued no job since then, and SkipReason is the reason for the
+	// latest. The instants of a pause do not count, and one outage adds at most 1,000.
+	Skipped    int
+	SkipReason SkipReason
+	// RunSkipped is the time of a RunNow since then whose unique key was taken, or zero.
+	RunSkipped time.Time
+	// KeyHolder is the id of the job that held the unique key at the latest skipped run, if that is known.
+	KeyHolder string
+	// Blocked reports that instants are skipped because the unique key is taken: by a job that waits, fails
+	// or is unknown, or repeatedly by jobs that the schedule has not enqueued.
+	Blocked bool
 	// Next is the first instant that is still to be enqueued. It is zero while the schedule is paused.
 	Next time.Time
 	// RunRequested reports that the job of [Store.RunNow] is still to be enqueued.
 	RunRequested bool
 	// Overdue reports that a run has been due for more than a minute.
 	Overdue bool
-	// Err is why the latest enqueue has failed, or nil. A failed enqueue is retried with backoff.
+	// Err is why an enqueue has failed, or nil. It stays until a job is enqueued. A failed enqueue is retried
+	// with backoff.
 	Err error
+	// LastRunOnce is when [Store.RunOnce] last requested a run, or zero.
+	LastRunOnce time.Time
 }
 
 // maxStoredJob is the most bytes of a job's body and options. It bounds the size of a batch.

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -32,9 +33,85 @@ func (q *Queue) StatesOf(ctx context.Context, ids []string, deadLetter string) (
 	return found, nil
 }
 
+// StatesIn is like StatesOf, in tx unless that is nil.
+func (q *Queue) StatesIn(ctx context.Context, tx driver.Execer, ids []string, deadLetter string) (map[string]sqlq.Job, error) {
+	q, err := q.within(ctx, tx)
+	if err != nil {
+		return nil, err
+	}
+	return q.StatesOf(ctx, ids, deadLetter)
+}
+
+// within returns a queue that reads in tx, or q if that is nil.
+func (q *Queue) within(ctx context.Context, tx driver.Execer) (*Queue, error) {
+	if tx == nil {
+		return q, nil
+	}
+	return q.forChange(ctx, tx)
+}
+
+// MayBeDeadIn returns up to about limit row ids, which include those of the table's dead letters.
+func (q *Queue) MayBeDeadIn(ctx context.Context, tx driver.Execer, deadLetter string, limit int) (ids []string, err error) {
+	if q, err = q.within(ctx, tx); err != nil {
+		return nil, err
+	}
+	tables := []string{""}
+	if _, isTable := schema.DeadTarget(&q.table, deadLetter); isTable && deadLetter != "" {
+		tables = append(tables, deadLetter)
+	}
+	for _, table := range tables {
+		m, err := q.messages(ctx, q.reader(), table)
+		if err != nil {
+			return nil, err
+		}
+		if ids, err = (&jobs{messages: m, l: m.l}).mayBeDead(ctx, ids, limit); err != nil {
+			return nil, m.failed("listing dead letters", err)
+		}
+	}
+	return ids, nil
+}
+
+// mayBeDead appends ids until there are limit. With the job record, it skips each group that has neither
+// the default name of a dead-letter queue nor a dead letter as its first row.
+func (j *jobs) mayBeDead(ctx context.Context, ids []string, limit int) (_ []string, err error) {
+	l := j.l
+	groups := []string{""}
+	switch {
+	case l.Has(schema.RoleGroup):
+		if groups, _, err = j.groups(ctx); err != nil {
+			return nil, err
+		}
+	case !j.dead:
+		return ids, nil
+	}
+	from := fmt.Sprintf("FROM %s AS t WHERE %s", l.Ref(), l.Mine("t"))
+	for _, group := range groups {
+		args := schema.Args{"group": group}
+		first := sql.NullString{String: string(sqlq.FinalDead)}
+		if l.Has(schema.RoleFinalState) && !j.dead && !strings.HasSuffix(group, ".dead") {
+			first.String = ""
+			text := j.q.db.Dialect.First(fmt.Sprintf("SELECT t.%s %s", l.Q(schema.RoleFinalState), from), 1)
+			err = j.query(ctx, text, args, func(rows driver.Rows) error { return rows.Scan(&first) })
+		}
+		if err == nil && first.String == string(sqlq.FinalDead) && len(ids) < limit {
+			text := j.q.db.Dialect.First(fmt.Sprintf("SELECT %s %s", l.Out(schema.RoleID, "t"), from), limit)
+			err = j.query(ctx, text, args, func(rows driver.Rows) error {
+				var id any
+				err := rows.Scan(&id)
+				ids = append(ids, schema.IDText(id))
+				return err
+			})
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return ids, nil
+}
+
 // readStates adds the rows with the given ids to found.
 func (q *Queue) readStates(ctx context.Context, ids []string, deadLetter string, found map[string]sqlq.Job) error {
-	m, err := q.messages(ctx, q.db.DB, deadLetter)
+	m, err := q.messages(ctx, q.reader(), deadLetter)
 	if err != nil {
 		return err
 	}
