@@ -14,8 +14,8 @@ var ErrReplica = errors.New("the server is a read-only replica and may lag")
 
 type pollKey struct{}
 
-// Poll marks a query for due rows. Like a claim, it must read an index in order even if the planner
-// considers the table small.
+// Poll marks a call whose statements, such as a query for due rows, must read an index in order even if
+// the planner considers the table small.
 func Poll(ctx context.Context) context.Context { return context.WithValue(ctx, pollKey{}, true) }
 
 // IsPoll reports whether ctx was marked by [Poll].

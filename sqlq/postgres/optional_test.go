@@ -23,6 +23,7 @@ var (
 	_ schema.HeaderReader       = dialect{}
 	_ schema.HeaderWriter       = dialect{}
 	_ schema.Searcher           = dialect{}
+	_ schema.IndexForcer        = dialect{}
 	_ schema.HeapDialect        = dialect{}
 	_ schema.LockSkipper        = dialect{}
 	_ schema.UnlockedSelector   = dialect{}

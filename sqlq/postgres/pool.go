@@ -118,7 +118,7 @@ func (p *pool) Batch(ctx context.Context, steps []driver.Step) (err error) {
 func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []driver.Step) error {
 	first := lockSteps(ctx)
 	if needsPrimary(steps) { // Pgpool-II can hang if it sends a BEGIN to two servers and the rest to one
-		return pipeline(ctx, native, steps, append(first, plannerSteps(native, steps)...)...)
+		return pipeline(ctx, native, steps, append(first, plannerSteps(ctx, native, steps)...)...)
 	}
 	if durable, fixed := native.PgConn().CustomData()[fixedKey].(bool); fixed && (durable || !p.durable) {
 		var err error
@@ -132,7 +132,7 @@ func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []driver.Step)
 		}
 		return nil
 	}
-	first = append(first, plannerSteps(native, steps)...)
+	first = append(first, plannerSteps(ctx, native, steps)...)
 	if p.durable {
 		first = append(first, durable...)
 	}
@@ -169,7 +169,7 @@ func (c *conn) Query(ctx context.Context, sql string, args ...any) (driver.Rows,
 }
 
 func (c *conn) Batch(ctx context.Context, steps []driver.Step) error {
-	if first := plannerSteps(c.native, steps); len(first) > 0 {
+	if first := plannerSteps(ctx, c.native, steps); len(first) > 0 {
 		return transact(ctx, c.native, first, steps, nil)
 	}
 	return pipeline(ctx, c.native, steps)
@@ -177,7 +177,7 @@ func (c *conn) Batch(ctx context.Context, steps []driver.Step) error {
 
 func (c *conn) Begin(ctx context.Context, first ...driver.Step) (driver.Tx, error) {
 	setInHandler(c.native, true)
-	first = slices.Concat(lockSteps(ctx), plannerSteps(c.native, first), first)
+	first = slices.Concat(lockSteps(ctx), plannerSteps(ctx, c.native, first), first)
 	var b pgx.Batch
 	b.BeginTx(pgx.TxOptions{BeginQuery: begin})
 	queueSteps(&b, first)
@@ -198,7 +198,7 @@ func (c *conn) Begin(ctx context.Context, first ...driver.Step) (driver.Tx, erro
 
 func (c *conn) Transact(ctx context.Context, steps, after []driver.Step) error {
 	if len(steps) > 0 {
-		return transact(ctx, c.native, plannerSteps(c.native, steps), steps, after)
+		return transact(ctx, c.native, plannerSteps(ctx, c.native, steps), steps, after)
 	}
 	if err := pipeline(ctx, c.native, after); err != nil {
 		return &driver.AfterError{Err: err}

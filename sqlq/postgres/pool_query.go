@@ -5,7 +5,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -18,10 +17,7 @@ func (p *pool) Query(ctx context.Context, sql string, args ...any) (driver.Rows,
 		return nil, err
 	}
 	defer p.failover.checkIfTimedOut(ctx)
-	var settings []driver.Step
-	if sqlcall.IsPoll(ctx) {
-		settings = plannerSteps(c.Conn.Conn(), []driver.Step{{Walk: true}})
-	}
+	settings := plannerSteps(ctx, c.Conn.Conn(), nil)
 	r := &pooledRows{conn: c}
 	if len(settings) == 0 {
 		r.Rows, err = c.Query(ctx, sql, args...)

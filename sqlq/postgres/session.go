@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -66,15 +67,33 @@ func isDirect(ctx context.Context, c *pgx.Conn) (bool, error) {
 }
 
 // plannerSteps returns the planner settings that must precede steps, if c is not tuned.
-func plannerSteps(c *pgx.Conn, steps []driver.Step) []driver.Step {
+func plannerSteps(ctx context.Context, c *pgx.Conn, steps []driver.Step) []driver.Step {
 	switch {
 	case c.PgConn().CustomData()[tunedKey] != nil:
-	case slices.ContainsFunc(steps, func(s driver.Step) bool { return s.Walk }):
+	case sqlcall.IsPoll(ctx), slices.ContainsFunc(steps, func(s driver.Step) bool { return s.Walk }):
 		return []driver.Step{{SQL: claimPlanner}}
 	case slices.ContainsFunc(steps, func(s driver.Step) bool { return s.ByID }):
 		return []driver.Step{{SQL: settlePlanner}}
 	}
 	return nil
+}
+
+// swapPlanner gives the settings of claimPlanner the four values in $1 until the transaction ends, and returns
+// their previous values. OFFSET keeps the subquery, which reads them before they change.
+const swapPlanner = `SELECT old, concat(
+	set_config('enable_seqscan', split_part($1, ' ', 1), true), set_config('enable_bitmapscan', split_part($1, ' ', 2), true),
+	set_config('enable_sort', split_part($1, ' ', 3), true), set_config('jit', split_part($1, ' ', 4), true))
+FROM (SELECT concat_ws(' ', current_setting('enable_seqscan'), current_setting('enable_bitmapscan'),
+	current_setting('enable_sort'), current_setting('jit')) AS old OFFSET 0) AS settings`
+
+// ForceIndexes implements schema.IndexForcer with the settings of a claim.
+func (dialect) ForceIndexes(ctx context.Context, tx driver.Execer) (restore func() error, err error) {
+	var old string
+	_, err = driver.QueryOne(ctx, tx, swapPlanner, []any{"off off off off"}, &old, new(string))
+	return func() error {
+		_, err := tx.Exec(ctx, swapPlanner, old)
+		return err
+	}, err
 }
 
 // LimitsLockWaits tells the engine that the pool applies lockSteps.

@@ -248,6 +248,13 @@ type UnlockedSelector interface {
 
 // Tables and indexes.
 
+// IndexForcer is for a database that keeps the plan of a statement while the table grows. Without it,
+// statements in a caller's transaction get the plans that the session chooses.
+type IndexForcer interface {
+	// ForceIndexes makes the statements of tx use indexes, even on a small table, until restore is called.
+	ForceIndexes(ctx context.Context, tx driver.Execer) (restore func() error, err error)
+}
+
 // PathChecker detects a session that resolves a table name differently from the pool. It is used
 // when the pool cannot look the name up. Without it, the session's result is trusted.
 type PathChecker interface {
