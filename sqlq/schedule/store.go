@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -18,7 +19,7 @@ import (
 // the number of runs, not of schedules. Its names are separate from those of a [Scheduler].
 //
 //	store := a.ScheduleStore(reports)
-//	err := a.Migrate(ctx, store.Migrations())
+//	err := a.Migrate(ctx)
 //	err = store.Put(ctx, schedule.Stored{
 //		Name: "report/acme",
 //		When: schedule.Cron("0 7 * * mon", "Europe/Berlin"),
@@ -101,7 +102,8 @@ func (s *Store) describe() (*storeTable, error) {
 // storeWork is one call's access to the table.
 type storeWork func(ctx context.Context, t *storeTable, ex driver.Execer) error
 
-// read calls work with the caller's transaction, or else with the pool.
+// read calls work with the caller's transaction, or else with the pool. The statements of work use indexes,
+// because a plan that was made for a small table is kept while the table grows.
 func (s *Store) read(ctx context.Context, doing string, work storeWork) error {
 	t, err := s.describe()
 	if err != nil {
@@ -112,8 +114,13 @@ func (s *Store) read(ctx context.Context, doing string, work storeWork) error {
 		ex = s.tx
 		ctx = database.StatementContext(ctx, t.DB)
 	}
-	if err = t.locate(ctx, ex); err == nil {
-		err = work(ctx, t, ex)
+	err = t.locate(ctx, ex)
+	restore := func() error { return nil }
+	if d, ok := t.DB.Dialect.(schema.IndexForcer); ok && s.inTx && err == nil {
+		restore, err = d.ForceIndexes(ctx, ex)
+	}
+	if err == nil {
+		err = cmp.Or(work(sqlcall.Poll(ctx), t, ex), restore())
 	}
 	return t.explain(ctx, ex, doing, err)
 }

@@ -19,23 +19,42 @@ import (
 // If the schedule is invalid, the error names the cause and is marked with [settle.Permanent].
 func (s *Store) Put(ctx context.Context, schedule Stored) error {
 	doing := fmt.Sprintf("putting %.300q", schedule.Name)
-	def, err := schedule.define(s.To)
+	put, err := s.newPut(&schedule, storedWhens{})
 	if err != nil {
 		return settle.Permanent(fmt.Errorf("%s: %s: %w", s.Name(), doing, err))
 	}
-	return s.write(ctx, doing, func(ctx context.Context, t *storeTable, tx driver.Execer) error {
-		if err := t.reserve(ctx, tx, schedule.Name); err != nil {
-			return err
-		}
-		row, now, err := t.lock(ctx, tx, schedule.Name)
-		if err != nil || row == nil {
-			return cmp.Or(err, errStoreSuppressed)
-		}
-		if row.isPlaceholder() {
-			row.paused = schedule.Paused
-		}
-		return t.apply(ctx, tx, row, now, func(r *storedRow, now time.Time) error { return r.put(def, schedule.When, now) })
-	})
+	return s.write(ctx, doing, func(ctx context.Context, t *storeTable, tx driver.Execer) error { return t.put(ctx, tx, put) })
+}
+
+// storedPut is a valid schedule that Put or Sync stores.
+type storedPut struct {
+	name   string
+	def    storedDefinition
+	paused bool
+	whens  storedWhens // shared by the puts of one call
+}
+
+func (s *Store) newPut(schedule *Stored, whens storedWhens) (*storedPut, error) {
+	def, err := schedule.define(s.To)
+	return &storedPut{schedule.Name, def, schedule.Paused, whens}, err
+}
+
+// apply is the storedRule of the put.
+func (p *storedPut) apply(r *storedRow, now time.Time) error {
+	r.paused = r.paused || p.paused
+	return r.put(p.def, p.whens.get(p.def.times), now)
+}
+
+// put locks one name, and applies p to its row.
+func (t *storeTable) put(ctx context.Context, tx driver.Execer, p *storedPut) error {
+	if err := t.reserve(ctx, tx, p.name); err != nil {
+		return err
+	}
+	row, now, err := t.lock(ctx, tx, p.name)
+	if err != nil || row == nil {
+		return cmp.Or(err, errStoreSuppressed)
+	}
+	return t.apply(ctx, tx, row, now, p.apply)
 }
 
 // Pause stops a schedule until Resume. Once the pause has committed, no instant is enqueued, even if it is

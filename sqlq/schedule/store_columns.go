@@ -32,7 +32,8 @@ type storeColumn struct {
 }
 
 var (
-	nameColumn = storeColumn{"schedule_name", shortColumn, func(r *storedRow) any { return &r.name }}
+	nameColumn   = storeColumn{"schedule_name", shortColumn, func(r *storedRow) any { return &r.name }}
+	pausedColumn = storeColumn{"paused", flagColumn, func(r *storedRow) any { return &r.paused }}
 
 	definitionColumns = []storeColumn{
 		{"times", textColumn, func(r *storedRow) any { return &r.times.expression }},
@@ -48,7 +49,7 @@ var (
 	}
 
 	stateColumns = []storeColumn{
-		{"paused", flagColumn, func(r *storedRow) any { return &r.paused }},
+		pausedColumn,
 		{"next_instants", textColumn, func(r *storedRow) any { return &r.upcoming }},
 		{"last_instant", shortColumn, func(r *storedRow) any { return (*string)(&r.last) }},
 		{"run_requested", shortColumn, func(r *storedRow) any { return (*string)(&r.requested) }},
@@ -89,7 +90,7 @@ func columnNames(columns []storeColumn) string {
 // typeOf returns the SQL type of a kind. MySQL has binary types, which keep trailing spaces and do not depend
 // on a connection's character set.
 func (t *storeTable) typeOf(kind columnKind) string {
-	postgres := t.DB.Dialect.Name() == "postgres"
+	postgres := t.isPostgres()
 	switch {
 	case kind == flagColumn, kind == smallColumn:
 		return "smallint"

@@ -75,6 +75,7 @@ func (m modelTimes) after(at time.Time) time.Time {
 
 // modelSchedule is what the model knows of one schedule.
 type modelSchedule struct {
+	put            Stored
 	times          modelTimes
 	missed         Missed
 	body, queue    string
@@ -147,8 +148,10 @@ func (m *storeModel) note(format string, args ...any) {
 
 func pickOne[T any](m *storeModel, from ...T) T { return from[m.random.IntN(len(from))] }
 
-// name returns one of a few names, some of which a collation could confuse.
-func (m *storeModel) name() string { return pickOne(m, "a", "A", "a ", "ä", "b") }
+// modelNames are a few names, some of which a collation could confuse.
+var modelNames = []string{"a", "A", "a ", "ä", "b"}
+
+func (m *storeModel) name() string { return pickOne(m, modelNames...) }
 
 func (m *storeModel) step() {
 	switch n := m.random.IntN(20); {
@@ -224,9 +227,11 @@ func (m *storeModel) change(s *Store, name string) (commit func()) {
 	now := time.Now().UTC()
 	known := m.schedules[name]
 	var err error
-	switch verb := pickOne(m, "put", "put", "put", "pause", "resume", "resume", "run", "delete"); verb {
+	switch verb := pickOne(m, "put", "put", "put", "sync", "pause", "resume", "resume", "run", "delete"); verb {
 	case "put":
 		return m.put(s, name)
+	case "sync":
+		return m.sync(s, pickOne(m, "", "a", "ä"))
 	case "pause":
 		m.note("pause %q", name)
 		err = s.Pause(ctx, name)
@@ -260,6 +265,42 @@ func (m *storeModel) change(s *Store, name string) (commit func()) {
 }
 
 func (m *storeModel) put(s *Store, name string) (commit func()) {
+	stored, commit := m.newVersion(name)
+	require.NoError(m.t, s.Put(m.t.Context(), stored))
+	return commit
+}
+
+// sync lists each name under the prefix as it is, or with a new version, or not at all.
+func (m *storeModel) sync(s *Store, prefix string) (commit func()) {
+	m.note("sync %q", prefix)
+	var list []Stored
+	var commits []func()
+	for _, name := range modelNames {
+		switch known, n := m.schedules[name], m.random.IntN(5); {
+		case !strings.HasPrefix(name, prefix):
+		case n == 0:
+			m.note("omit %q", name)
+			commits = append(commits, func() { delete(m.schedules, name) })
+		case n < 3 && known != nil:
+			unchanged := known.put
+			unchanged.Paused = false
+			list = append(list, unchanged)
+		default:
+			stored, commit := m.newVersion(name)
+			list = append(list, stored)
+			commits = append(commits, commit)
+		}
+	}
+	require.NoError(m.t, s.Sync(m.t.Context(), prefix, list))
+	return func() {
+		for _, commit := range commits {
+			commit()
+		}
+	}
+}
+
+// newVersion returns a random schedule, and a function that applies its put to the model.
+func (m *storeModel) newVersion(name string) (_ Stored, commit func()) {
 	m.versions++
 	next := modelSchedule{
 		times: pickOne(m, modelTimes{Every(time.Second), time.Second}, modelTimes{Every(2500 * time.Millisecond), 2500 * time.Millisecond},
@@ -276,10 +317,10 @@ func (m *storeModel) put(s *Store, name string) (commit func()) {
 		options = append(options, job.Unique(name))
 	}
 	m.note("put %q: %v, missed %d, %q, %s, unique %t", name, next.times.when, next.missed, next.body, next.queue, next.unique)
-	require.NoError(m.t, s.Put(m.t.Context(), Stored{
+	next.put = Stored{
 		Name: name, When: next.times.when, Missed: next.missed, Queue: next.queue, Job: storedReport.Template(next.body, options...),
-	}))
-	return func() {
+	}
+	return next.put, func() {
 		if old := m.schedules[name]; old != nil {
 			next.paused = old.paused
 			next.owed = old.owed

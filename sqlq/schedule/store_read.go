@@ -26,7 +26,8 @@ func (s *Store) Get(ctx context.Context, name string) (found Stored, err error) 
 		if !isStoredName(name) {
 			return ErrNoEntry
 		}
-		rows, now, err := t.selectRows(ctx, ex, t.Ref()+" WHERE schedule_name = :name", schema.Args{"name": t.text(name)})
+		args := schema.Args{}
+		rows, now, err := t.selectRows(ctx, ex, t.byName([]string{name}, args), args)
 		if err != nil || len(rows) == 0 {
 			return cmp.Or(err, ErrNoEntry)
 		}

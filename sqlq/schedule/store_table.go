@@ -7,8 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -24,6 +27,8 @@ type storeTable struct{ table.Table }
 
 func (t *storeTable) isMySQL() bool { return t.DB.Dialect.Name() == "mysql" }
 
+func (t *storeTable) isPostgres() bool { return t.DB.Dialect.Name() == "postgres" }
+
 // locate binds the table to its schema, whatever the search path of a later session.
 func (t *storeTable) locate(ctx context.Context, ex driver.Execer) (err error) {
 	t.Schema, err = t.DB.SchemaOf(ctx, ex, t.Schema, t.Name)
@@ -38,7 +43,7 @@ func (t *storeTable) explain(ctx context.Context, ex driver.Execer, doing string
 	case t.DB.Answered(err):
 		found, unread := t.DB.Dialect.Found(ctx, ex, t.Schema, t.Name)
 		if invalid, ok := errors.AsType[*settle.ConfigError](t.CheckColumns(found)); ok && unread == nil {
-			invalid.Fix = "pass the store's Migrations to Migrate, or correct the name; " + schema.IfPrefixedFix
+			invalid.Fix = "call App.ScheduleStore before App.Migrate, pass the store's Migrations to Migrate, or correct the name; " + schema.IfPrefixedFix
 			return invalid
 		}
 		if missing := schema.MissingColumns(t.addedColumns(), found); len(missing) > 0 && unread == nil {
@@ -78,6 +83,50 @@ func (t *storeTable) named(names []string, args schema.Args) string {
 	return "schedule_name IN (" + strings.Join(params, ", ") + ")"
 }
 
+// byName returns the FROM, WHERE and ORDER BY of a query for the rows with these names.
+//
+// If PostgreSQL considers the table empty, it would rather scan all of the other index, which also has the
+// name. The order prevents that. A list has two items at least, or the order would be dropped as trivial.
+func (t *storeTable) byName(names []string, args schema.Args) string {
+	if len(names) == 1 && t.isPostgres() {
+		names = slices.Repeat(names, 2)
+	}
+	return t.through("PRIMARY") + " WHERE " + t.named(names, args) + " ORDER BY schedule_name"
+}
+
+// locked is like named for an UPDATE or DELETE of rows that the transaction has locked. Those statements have
+// no order, so PostgreSQL gets the positions of the rows from a query.
+func (t *storeTable) locked(names []string, args schema.Args) string {
+	if t.isPostgres() {
+		return "ctid = ANY (ARRAY(SELECT ctid FROM " + t.byName(names, args) + "))"
+	}
+	return t.named(names, args)
+}
+
+// under returns the condition that a name begins with prefix, and adds its parameters to args.
+func (t *storeTable) under(prefix string, args schema.Args) string {
+	args["prefix"] = t.text(prefix)
+	end := t.prefixEnd(prefix)
+	if end == "" {
+		return "schedule_name >= :prefix"
+	}
+	args["prefix_end"] = t.text(end)
+	return "schedule_name >= :prefix AND schedule_name < :prefix_end"
+}
+
+// prefixEnd returns the text that separates the names with a prefix from all later ones, or "" if none is needed.
+func (t *storeTable) prefixEnd(prefix string) string {
+	if !t.isPostgres() { // which accepts only valid text
+		return prefix + "\xff"
+	}
+	runes := []rune(strings.TrimRight(prefix, string(unicode.MaxRune)))
+	if last := len(runes) - 1; last >= 0 {
+		for runes[last]++; !utf8.ValidRune(runes[last]); runes[last]++ {
+		}
+	}
+	return string(runes)
+}
+
 func bit(set bool) int64 {
 	if set {
 		return 1
@@ -114,19 +163,25 @@ func (t *storeTable) reserve(ctx context.Context, tx driver.Execer, name string)
 
 // lock returns the latest version of a row, or nil, and locks it.
 func (t *storeTable) lock(ctx context.Context, tx driver.Execer, name string) (*storedRow, time.Time, error) {
-	rows, now, err := t.selectRows(ctx, tx, t.DB.Dialect.Latest(t.Ref()+" WHERE schedule_name = :name"), schema.Args{"name": t.text(name)})
+	rows, now, err := t.lockAll(ctx, tx, []string{name})
 	if err != nil || len(rows) == 0 {
 		return nil, now, err
 	}
 	return rows[0], now, nil
 }
 
+// lockAll is like lock for up to maxNamed names, and omits those without a row.
+func (t *storeTable) lockAll(ctx context.Context, tx driver.Execer, names []string) ([]*storedRow, time.Time, error) {
+	args := schema.Args{}
+	return t.selectRows(ctx, tx, t.DB.Dialect.Latest(t.byName(names, args)), args)
+}
+
 var errStoreSuppressed = errors.New("a trigger, rule or policy suppresses the change; allow writes to this table")
 
-// execOne runs a statement that must change a row.
-func (t *storeTable) execOne(ctx context.Context, tx driver.Execer, text string, args schema.Args) error {
+// execAll runs a statement that must change that many rows.
+func (t *storeTable) execAll(ctx context.Context, tx driver.Execer, rows int, text string, args schema.Args) error {
 	n, err := t.Exec(ctx, tx, text, args)
-	if err == nil && n == 0 {
+	if err == nil && n != int64(rows) {
 		return errStoreSuppressed
 	}
 	return err
@@ -134,13 +189,24 @@ func (t *storeTable) execOne(ctx context.Context, tx driver.Execer, text string,
 
 // update writes a locked row that has changed.
 func (t *storeTable) update(ctx context.Context, tx driver.Execer, r *storedRow) error {
-	args := schema.Args{"name": t.text(r.name)}
-	return t.execOne(ctx, tx, fmt.Sprintf("UPDATE %s SET %s WHERE schedule_name = :name", t.Ref(), t.assign(storeColumns[1:], r, args)), args)
+	args := schema.Args{}
+	set := t.assign(storeColumns[1:], r, args)
+	return t.execAll(ctx, tx, 1, fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.Ref(), set, t.locked([]string{r.name}, args)), args)
 }
 
-// remove deletes a locked row.
-func (t *storeTable) remove(ctx context.Context, tx driver.Execer, name string) error {
-	return t.execOne(ctx, tx, fmt.Sprintf("DELETE FROM %s WHERE schedule_name = :name", t.Ref()), schema.Args{"name": t.text(name)})
+// remove deletes locked rows.
+func (t *storeTable) remove(ctx context.Context, tx driver.Execer, names ...string) error {
+	head := "DELETE"
+	if t.isMySQL() { // only this form accepts an index hint
+		head += " " + t.Ref()
+	}
+	for part := range slices.Chunk(names, maxNamed) {
+		args := schema.Args{}
+		if err := t.execAll(ctx, tx, len(part), fmt.Sprintf("%s FROM %s WHERE %s", head, t.through("PRIMARY"), t.locked(part, args)), args); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // storeClaim selects the rows of a batch.
@@ -175,7 +241,7 @@ func (t *storeTable) saveStates(ctx context.Context, tx driver.Execer, rows []*s
 	for state, names := range groups {
 		args := schema.Args{}
 		set := t.assign(stateColumns, &storedRow{storedState: state}, args)
-		step, err := t.Step(fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.through("PRIMARY"), set, t.named(names, args)), args)
+		step, err := t.Step(fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.through("PRIMARY"), set, t.locked(names, args)), args)
 		if err != nil {
 			return err
 		}

@@ -1,0 +1,126 @@
+package schedule
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/bits"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file has the SQL that reads and writes many rows of a store's table.
+
+const (
+	maxNamed    = 512       // names in one statement
+	maxSetRows  = 128       // rows of one INSERT
+	maxSetBytes = 256 << 10 // of their long values, so that the text fits into a packet of MySQL
+	// maxSetRowsOneWriter is lower, because drivers of SQLite take quadratic time to bind parameters.
+	maxSetRowsOneWriter = 4
+)
+
+var (
+	comparedColumns = slices.Concat([]storeColumn{nameColumn, pausedColumn}, definitionColumns)
+	errScanStopped  = errors.New("the scan was stopped")
+)
+
+// scanPrefix reads the name, the definition and the pause of each row under a prefix, in order, until visit
+// returns false. visit must not retain the row.
+func (t *storeTable) scanPrefix(ctx context.Context, ex driver.Execer, prefix string, lock bool, visit func(*storedRow) bool) error {
+	args := schema.Args{}
+	query := fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY schedule_name", columnNames(comparedColumns), t.through("PRIMARY"), t.under(prefix, args))
+	if lock {
+		query = t.DB.Dialect.Latest(query)
+	}
+	var r storedRow
+	dest := scanInto(comparedColumns, &r)
+	err := t.Query(ctx, ex, query, args, func(rows driver.Rows) error {
+		if err := rows.Scan(dest...); err != nil || visit(&r) {
+			return err
+		}
+		return errScanStopped
+	})
+	if errors.Is(err, errScanStopped) {
+		return nil
+	}
+	return err
+}
+
+// insertMissing inserts the rows whose names are free. It returns rows that include all the others.
+func (t *storeTable) insertMissing(ctx context.Context, tx driver.Execer, rows []*storedRow) ([]*storedRow, error) {
+	return t.insert(ctx, tx, rows, func(insert string) string { return t.DB.Dialect.InsertNew(insert, nameColumn.name) })
+}
+
+// replace writes locked rows that have changed.
+func (t *storeTable) replace(ctx context.Context, tx driver.Execer, rows []*storedRow) error {
+	clause, assignment := " ON CONFLICT (schedule_name) DO UPDATE SET ", "%[1]s = excluded.%[1]s"
+	if t.isMySQL() {
+		clause, assignment = " ON DUPLICATE KEY UPDATE ", "%[1]s = VALUES(%[1]s)"
+	}
+	var set []string
+	for _, c := range storeColumns[1:] {
+		set = append(set, fmt.Sprintf(assignment, c.name))
+	}
+	unwritten, err := t.insert(ctx, tx, rows, func(insert string) string { return insert + clause + strings.Join(set, ", ") })
+	if len(unwritten) > 0 {
+		return errStoreSuppressed
+	}
+	return err
+}
+
+// insert writes rows with multi-row INSERT statements, to which finish adds the handling of conflicts. It
+// returns the rows of the statements that have skipped any.
+func (t *storeTable) insert(ctx context.Context, tx driver.Execer, rows []*storedRow, finish func(string) string) (incomplete []*storedRow, err error) {
+	texts := make(map[int]string) // by the number of rows
+	for len(rows) > 0 {
+		n := t.setSize(rows)
+		if texts[n] == "" {
+			texts[n] = finish(t.insertText(n))
+		}
+		args := make([]any, 0, n*len(storeColumns))
+		for _, r := range rows[:n] {
+			for _, c := range storeColumns {
+				args = append(args, t.value(c, r))
+			}
+		}
+		written, err := tx.Exec(ctx, texts[n], args...)
+		if err != nil {
+			return nil, err
+		}
+		if written < int64(n) {
+			incomplete = append(incomplete, rows[:n]...)
+		}
+		rows = rows[n:]
+	}
+	return incomplete, nil
+}
+
+// setSize returns how many of the first rows share a statement. It is a power of two, which bounds the
+// number of prepared statements.
+func (t *storeTable) setSize(rows []*storedRow) int {
+	most := maxSetRows
+	if t.DB.OneWriter {
+		most = maxSetRowsOneWriter
+	}
+	var n, size int
+	for ; n < min(len(rows), most) && size < maxSetBytes; n++ {
+		size += len(rows[n].body) + len(rows[n].options) + len(rows[n].upcoming) + len(rows[n].times.expression)
+	}
+	return 1 << (bits.Len(uint(n)) - 1)
+}
+
+// insertText returns an INSERT of n rows.
+func (t *storeTable) insertText(n int) string {
+	lists := make([]string, n)
+	params := make([]string, len(storeColumns))
+	for i := range lists {
+		for j := range params {
+			params[j] = t.DB.Dialect.Placeholder(i*len(params) + j + 1)
+		}
+		lists[i] = "(" + strings.Join(params, ", ") + ")"
+	}
+	return fmt.Sprintf("INSERT INTO %s (%s) VALUES %s", t.Ref(), columnNames(storeColumns), strings.Join(lists, ", "))
+}
