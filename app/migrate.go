@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -18,8 +19,8 @@ import (
 
 var migrateBackoff = settle.Backoff{Base: 100 * time.Millisecond, Max: 2 * time.Second}
 
-// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches. more adds
-// other tables, such as those of an outbox or an inbox.
+// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches, and that of an
+// earlier call of [App.ScheduleStore]. more adds other tables, such as those of an outbox or an inbox.
 //
 // Replicas may call Migrate concurrently and while others run. After an interruption, call it again. If
 // the tables are current, it changes nothing.
@@ -32,7 +33,7 @@ func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
 	}
 	ctx = logs.With(ctx, a.Runtime.Logger)
 	db := a.db.Database()
-	sets := append(a.Migrations(), more...)
+	sets := slices.Concat(a.Migrations(), more, a.storeMigrations())
 	timeout := cmp.Or(a.Runtime.StartTimeout, preset.StartTimeout)
 	var deadline time.Time // of the retries; an index build can take longer
 	retry := outage.Retry{
@@ -62,7 +63,8 @@ func isOutage(db *engine.Database, err error) bool {
 }
 
 // Migrations returns the steps that Migrate applies, with one set per kind of table. To apply them with
-// your own tool, pass them to [sqlq.Combine].
+// your own tool, pass them to [sqlq.Combine]. They omit a schedule store, so that adding one renumbers
+// nothing; append the store's Migrations yourself.
 func (a *App[Q]) Migrations() []sqlq.Migrations {
 	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
 	if a.table.Batch != "" {

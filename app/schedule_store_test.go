@@ -30,9 +30,9 @@ func TestScheduleStore_RunsWhatAnotherProcessPuts(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.db")
 	report := job.Define[string]("report")
 	web, db := appWithoutStore(t, path, app.Config{TablePrefix: "shop_"})
-	sets := len(web.Migrations())
+	sets := web.Migrations()
 	store := web.ScheduleStore(web.EnqueueOnly("default"))
-	assert.Len(t, web.Migrations(), sets, "the table is opt-in")
+	assert.Equal(t, sets, web.Migrations(), "a set of a migration tool keeps its numbers")
 	require.NoError(t, web.Migrate(t.Context(), store.Migrations()))
 	require.NoError(t, store.Put(t.Context(), schedule.Stored{Name: "acme", When: schedule.Every(time.Second), Queue: "reports", Job: report.Template("pdf")}))
 	assert.Equal(t, 1, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM shop_stored_schedules"))
@@ -62,13 +62,36 @@ func TestScheduleStore_TakesTheSchema(t *testing.T) {
 }
 
 func TestScheduleStore_FailsRunIfMisused(t *testing.T) {
-	for want, calls := range map[string]int{"pass the store's Migrations to Migrate": 1, "it was called already": 2} {
+	for want, calls := range map[string]int{"call App.ScheduleStore before App.Migrate": 1, "it was called already": 2} {
 		a, _ := appWithoutStore(t, filepath.Join(t.TempDir(), "app.db"), app.Config{})
 		queue := a.Queue("reports", 1)
+		require.NoError(t, a.Migrate(t.Context()))
 		for range calls {
 			a.ScheduleStore(queue)
 		}
-		require.NoError(t, a.Migrate(t.Context()))
 		assert.ErrorContains(t, a.Run(t.Context()), want)
 	}
+}
+
+func TestMigrate_CreatesAndUpgradesTheStoresInUse(t *testing.T) {
+	a, db := appWithoutStore(t, filepath.Join(t.TempDir(), "app.db"), app.Config{})
+	const tables = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name LIKE '%stored%'"
+	require.NoError(t, a.Migrate(t.Context()))
+	assert.Zero(t, sqltest.One[int](t, db.Database(), tables))
+
+	queue := a.EnqueueOnly("reports")
+	store := a.ScheduleStore(queue)
+	older := &schedule.Store{DB: db, To: queue, Table: "older_stored"}
+	for _, statement := range older.Migrations()[0].Up {
+		sqltest.Exec(t, db.Database(), statement)
+	}
+	_, otherDB := appWithoutStore(t, filepath.Join(t.TempDir(), "other.db"), app.Config{})
+	a.Runtime.Add(older)
+	a.Runtime.Add(&schedule.Store{DB: otherDB, Table: "foreign_stored"})
+	require.NoError(t, a.Migrate(t.Context()))
+	for _, s := range []*schedule.Store{store, older} {
+		require.NoError(t, s.Put(t.Context(), schedule.Stored{Name: "a", When: schedule.Every(time.Hour), Job: job.Define[int]("a").Template(1)}))
+	}
+	require.NoError(t, a.Migrate(t.Context(), store.Migrations(), older.Migrations()))
+	assert.Equal(t, 2, sqltest.One[int](t, db.Database(), tables))
 }

@@ -141,9 +141,10 @@ func TestMigrate_CreatesAStoreOnlyIfAsked(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
 	mustCall(t, "migrate")
-	mustCall(t, "migrate", "-tables", "all")
 	assert.NotContains(t, sqliteTableNames(t, "app.db"), "stored")
-	assert.NotContains(t, mustCall(t, "init", "-tables", "all"), "stored")
+	mustCall(t, "migrate", "-tables", "all")
+	assert.Contains(t, sqliteTableNames(t, "app.db"), "stored_schedules")
+	assert.Contains(t, mustCall(t, "init", "-tables", "all"), "stored_schedules")
 
 	mustCall(t, "-table-prefix", "billing_", "migrate", "-tables", "stored-schedule")
 	assert.Contains(t, sqliteTableNames(t, "app.db"), "billing_stored_schedules")

@@ -22,9 +22,9 @@ import (
 // This file is `settle init`: the migrations of several tables as one set.
 
 const (
-	tableKinds   = "queue,batch,outbox,inbox,schedule,control" // those of -tables all
 	storeKind    = "stored-schedule"
-	tableChoices = "all (" + tableKinds + "), or some of those and " + storeKind
+	tableKinds   = "queue,batch,outbox,inbox,schedule,control," + storeKind // those of -tables all
+	tableChoices = "all (" + tableKinds + "), or some of those"
 )
 
 var migrationTools = map[string]sqlq.Tool{"golang-migrate": sqlq.GolangMigrate, "goose": sqlq.Goose}
