@@ -152,12 +152,7 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 	for i, n := 0, 0; i < len(rows); i += n {
 		o := &rows[i]
 		n = in.nextSet(rows[i:])
-		switch {
-		case o.probes && o.Unique.HoldFor > 0:
-			steps = o.guard(steps, in.guards.probeHold)
-		case o.probes:
-			steps = o.guard(steps, in.guards.probe)
-		}
+		steps = o.guard(steps, in.guards.before(o, ex))
 		o.written = 0
 		steps = o.countWritten(in, steps, -1)
 		switch {
@@ -244,7 +239,9 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 		errs = q.inserting(ctx).Apart(len(rows), insert)
 	}
 	if err != nil {
-		q.forget() // the table's constraints may have changed
+		if !database.Blocked(q.db, err) {
+			q.forget() // the table's constraints may have changed
+		}
 		return nil, database.InsertError(ctx, q.db, tx, err)
 	}
 	if cmp.Or(errs...) == nil {

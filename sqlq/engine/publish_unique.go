@@ -166,11 +166,13 @@ func (q *Queue) freeExpiredKeys(ctx context.Context, ex Execer, l *schema.Layout
 }
 
 // guards are compiled [KeyGuards]; nil where there is none.
-type guards struct{ peek, pin, probe, probeHold *schema.Statement }
+type guards struct{ peek, pin, probe, probeHold, lock, lockHold *schema.Statement }
 
 func compileGuards(l *schema.Layout) (g guards, err error) {
 	texts := l.KeyGuards()
-	for into, text := range map[**schema.Statement]string{&g.peek: texts.Peek, &g.pin: texts.Pin, &g.probe: texts.Probe, &g.probeHold: texts.ProbeHold} {
+	for into, text := range map[**schema.Statement]string{
+		&g.peek: texts.Peek, &g.pin: texts.Pin, &g.probe: texts.Probe, &g.probeHold: texts.ProbeHold, &g.lock: texts.Lock, &g.lockHold: texts.LockHold,
+	} {
 		if text != "" && err == nil {
 			*into, err = schema.CompileStatement(schema.DialectOf(l), text)
 		}
@@ -178,8 +180,29 @@ func compileGuards(l *schema.Layout) (g guards, err error) {
 	return g, err
 }
 
+// before returns the guard that keeps the insert of o on ex from waiting for its key, or nil.
+func (g guards) before(o *outgoing, ex Execer) *schema.Statement {
+	impatient := database.IsImpatient(ex)
+	switch {
+	case o.Unique == nil, !o.probes && !impatient:
+		return nil
+	case impatient && g.lock == nil: // the server limits the waits
+		return nil
+	case impatient && o.Unique.HoldFor > 0:
+		return g.lockHold
+	case impatient && o.Unique.Waiting:
+		return g.lock
+	case o.Unique.HoldFor > 0:
+		return g.probeHold
+	}
+	return g.probe
+}
+
 // peek runs Peek for the rows that a caller's transaction is about to insert.
 func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
+	if database.IsImpatient(tx) {
+		return nil
+	}
 	var steps []Step
 	var same []*outgoing // a Peek without parameters has one answer for all rows
 	seen := make(map[[2]string]bool)

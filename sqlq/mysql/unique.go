@@ -91,6 +91,8 @@ func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 		Pin:       "SELECT t." + l.Q(column) + from + waiting + share + " SKIP LOCKED",
 		Probe:     "SELECT 1" + from + unseen + share + " NOWAIT",
 		ProbeHold: "SELECT 1" + from + l.HasKey(":hold_group") + share + " NOWAIT",
+		Lock:      "SELECT t." + l.Q(column) + from + l.HasKey(":group") + " FOR UPDATE NOWAIT",
+		LockHold:  "SELECT t." + l.Q(column) + from + l.HasKey(":hold_group") + " FOR UPDATE NOWAIT",
 		Inserted:  "FROM DUAL WHERE " + inserted,
 	}
 }

@@ -50,10 +50,12 @@ func (b *Box) Record(ctx context.Context, tx engine.Execer, msgs ...settle.Messa
 // record implements Record. run is the number of this try, starting at 1.
 func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Message, run int) error {
 	t, all, err := b.insertions(ctx, tx, msgs)
-	if err == nil {
-		err = b.pin(ctx, tx, t, all)
-	}
 	if err != nil {
+		return err
+	}
+	if database.IsImpatient(tx) {
+		t.probe(all, true)
+	} else if err := b.pin(ctx, tx, t, all); err != nil {
 		return err
 	}
 	wake := b.sideQueue.WakeOnCommit(ctx)
@@ -73,9 +75,11 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 		return err == nil
 	})
 	if err != nil {
-		if !b.db.Refuses(err) {
+		switch {
+		case database.Blocked(b.db, err):
+		case !b.db.Refuses(err):
 			b.invalidate() // the tables may have new constraints
-		} else if run < schema.MaxOnce && b.stale(ctx, tx, t, err) {
+		case run < schema.MaxOnce && b.stale(ctx, tx, t, err):
 			return b.record(ctx, tx, msgs, run+1)
 		}
 		return b.insertError(ctx, tx, err, of)
@@ -138,7 +142,7 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 // commitEach is like commit, but uses separate statements for each message. failed is the group that
 // it repeats, or nil.
 func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int, failed *fallback.Group) error {
-	keyed := t.probe(all)
+	keyed := t.probe(all, false)
 	steps, of, err := b.stepsOf(t, all)
 	if err != nil {
 		return err

@@ -139,12 +139,15 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 }
 
 // probe makes messages with a key fail instead of waiting for a lock; see [schema.KeyGuards]. It
-// reports whether any message has a key.
-func (t *tables) probe(all []*pendingInsert) (keyed bool) {
+// reports whether any message has a key. An impatient transaction does not wait for a committed hold either.
+func (t *tables) probe(all []*pendingInsert, impatient bool) (keyed bool) {
 	for _, a := range all {
 		switch {
 		case a.Key == "":
 			continue
+		case impatient && t.keyed.Lock == "": // the server limits the waits
+		case a.For > 0 && impatient:
+			a.guards[0] = t.keyed.LockHold
 		case a.For > 0:
 			a.guards[0] = t.keyed.ProbeHold
 		default:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -106,8 +107,13 @@ func lockSteps(ctx context.Context) []driver.Step {
 	if timeout == 0 {
 		return nil
 	}
+	return []driver.Step{dialect{}.LockTimeoutStep(timeout)}
+}
+
+// LockTimeoutStep returns the step that limits the lock waits of the rest of a transaction.
+func (dialect) LockTimeoutStep(timeout time.Duration) driver.Step {
 	millis := strconv.FormatInt(max(timeout.Milliseconds(), 1), 10)
-	return []driver.Step{{SQL: "SELECT set_config('lock_timeout', $1, true)", Args: []any{millis}}}
+	return driver.Step{SQL: "SELECT set_config('lock_timeout', $1, true)", Args: []any{millis}}
 }
 
 // HandlerSettings implements schema.Dialect.

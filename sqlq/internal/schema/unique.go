@@ -166,6 +166,10 @@ type KeyGuards struct {
 	// an error that [Dialect.Taken] recognizes, instead of waiting for another that holds the key.
 	// ProbeHold is the same for a key with a hold.
 	Probe, ProbeHold string
+	// Lock and LockHold are like Probe and ProbeHold, but also fail if the row of a committed key is
+	// locked. They are for the inserts that lock that row: of a key that is held while its message
+	// waits, and of a key with a hold. A server that can limit lock waits precisely needs neither.
+	Lock, LockHold string
 	// Inserted is a FROM clause that has a row if Once has just inserted its own. It is set where a
 	// search for a row that was not inserted would lock a gap.
 	Inserted string
