@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -40,7 +41,8 @@ func serveUntilKilled(args []string) error {
 	return (&Store{DB: db, To: to}).Serve(context.Background(), func(error) {})
 }
 
-// The test lasts for SETTLE_STORE_KILLS, such as 10m. The default is 5 s.
+// The test lasts for SETTLE_STORE_KILLS, such as 10m. The default is 5 s. If SETTLE_RELEASED_STORE is the
+// path of this package's tests as built from a release, one of the three processes runs that program.
 func TestStore_KilledProcessesEnqueueEachInstantOnce(t *testing.T) {
 	services.Extended(t)
 	length := 5 * time.Second
@@ -49,6 +51,7 @@ func TestStore_KilledProcessesEnqueueEachInstantOnce(t *testing.T) {
 		length, err = time.ParseDuration(text)
 		require.NoError(t, err, "SETTLE_STORE_KILLS must be a duration, such as 10m")
 	}
+	programs := []string{cmp.Or(os.Getenv("SETTLE_RELEASED_STORE"), os.Args[0]), os.Args[0], os.Args[0]}
 	eachStoreKind(t, func(t *testing.T, kind string) {
 		dsn := sqltest.NewDatabase(t, kind)
 		p := newStoreProcess(t, kind, &sqltest.ClockLine{DSN: dsn}).migrate()
@@ -62,10 +65,10 @@ func TestStore_KilledProcessesEnqueueEachInstantOnce(t *testing.T) {
 		end := time.Now().Add(length)
 		var kills atomic.Int64
 		var slots sync.WaitGroup
-		for range 3 {
+		for _, program := range programs {
 			slots.Go(func() {
 				for time.Now().Before(end) {
-					victim := sqltest.Spawn(t, storeVictimRole, kind, dsn)
+					victim := sqltest.SpawnFrom(t, program, storeVictimRole, kind, dsn)
 					killer := time.AfterFunc(rand.N(6*time.Second), func() { _ = victim.Signal(os.Kill) })
 					assert.EqualError(t, victim.Wait(), "signal: killed")
 					killer.Stop()
