@@ -3,7 +3,6 @@ package schedule
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -19,27 +18,42 @@ import (
 )
 
 // This file enqueues the due jobs of a store. One transaction claims a batch of rows, publishes their jobs
-// and advances them. If it fails, it is repeated in parts, until the rows at fault are known. Those rows
-// then record their error instead of publishing.
+// and advances them. It does not wait for the application's transactions: a row whose unique key is locked
+// fails, like one whose job is rejected. A failed batch is repeated in parts, and a failed part row by row.
+// The rows at fault then record their error instead of publishing.
 
 const (
 	storeBatchRows = 512
 	storeBatchJobs = 1000 // a batch takes no further row once it has this many jobs
-	// storeParts is the number of parts of a failed batch. Halves would wait for a lock more often.
-	storeParts = 16
-	// A publish may take storePublishTimeout, and storeJobTimeout more for each job. It may be waiting for
-	// a unique key that an open transaction holds, while the other rows of its batch wait too.
+	// storePartRows is the size of a part. Its transaction must end long before PostgreSQL looks for a
+	// deadlock, and have fewer savepoints than the 64 that PostgreSQL caches.
+	storePartRows = 32
+	// A publish may take storePublishTimeout, and storeJobTimeout more for each job.
 	storePublishTimeout = 2 * time.Second
 	storeJobTimeout     = 5 * time.Millisecond
+	// lockedRetry is the longest backoff of a row whose key is locked, so that it misses no instant once the
+	// key is free.
+	lockedRetry = 4 * time.Second
 	// storeWriterRest divides the duration of a full batch. The result is how long a single writer is then
 	// left to other processes, which do not queue for it.
 	storeWriterRest = 4
 )
 
+// storeMode is how a transaction publishes the jobs of its rows.
+type storeMode int
+
+const (
+	wholeBatch storeMode = iota // together
+	batchPart                   // together, after the batch has failed
+	rowByRow                    // each row under a savepoint
+)
+
 // storeRound is the work on one batch, including its repetitions.
 type storeRound struct {
 	*storeWorker
+	limit  int
 	causes map[string]error // of the rows that are at fault, by name
+	whens  storedWhens
 	storeResult
 }
 
@@ -51,20 +65,30 @@ type storeResult struct {
 
 // storeBatch is one transaction.
 type storeBatch struct {
-	names  []string // of the rows that it handles
-	jobs   []settle.Message
-	owners []string // the name of each job's row
-	failed []string // the rows that record an error
-	full   bool
-	tries  int64 // the most failures of a row, plus one
-	report schema.PublishReport
+	runs    []*rowRuns
+	full    bool
+	skipped int // jobs that were duplicates
 }
 
-// round enqueues one batch of due rows.
-func (w *storeWorker) round(ctx context.Context, claim storeClaim) (storeResult, error) {
+// rowRuns is a claimed row that has been advanced in memory.
+type rowRuns struct {
+	row     *storedRow
+	claimed storedRow // the row before that
+	jobs    []settle.Message
+}
+
+func (b *storeBatch) names() (all []string) {
+	for _, runs := range b.runs {
+		all = append(all, runs.row.name)
+	}
+	return all
+}
+
+// round enqueues one batch of up to limit due rows.
+func (w *storeWorker) round(ctx context.Context, claim storeClaim, limit int) (storeResult, error) {
 	began := time.Now()
-	r := &storeRound{storeWorker: w, causes: make(map[string]error)}
-	err := r.enqueue(ctx, claim)
+	r := &storeRound{storeWorker: w, limit: limit, causes: make(map[string]error), whens: storedWhens{}}
+	err := r.enqueue(ctx, claim, wholeBatch)
 	if r.more && w.db.OneWriter {
 		ctxtime.Sleep(ctx, time.Since(began)/storeWriterRest)
 	}
@@ -72,46 +96,40 @@ func (w *storeWorker) round(ctx context.Context, claim storeClaim) (storeResult,
 }
 
 // enqueue handles the rows of a claim. It returns only errors that no row has recorded.
-func (r *storeRound) enqueue(ctx context.Context, claim storeClaim) error {
-	b, err := r.try(ctx, claim)
+func (r *storeRound) enqueue(ctx context.Context, claim storeClaim, mode storeMode) error {
+	known := len(r.causes)
+	b, err := r.try(ctx, claim, mode)
 	r.more = r.more || b.full
+	claim.names = b.names()
 	switch {
 	case err == nil:
 		r.count(ctx, b)
 		return nil
-	case len(b.names) == 0, ctx.Err() != nil:
+	case len(claim.names) == 0, ctx.Err() != nil:
 		return err
-	case r.blame(b, err):
-		claim.names = b.names
-		return r.enqueue(ctx, claim)
-	case len(b.names) == 1:
-		return err
+	case len(claim.names) > storePartRows:
+		return r.repeat(ctx, claim, err, storePartRows, batchPart)
+	case mode != rowByRow:
+		return r.repeat(ctx, claim, err, storePartRows, rowByRow)
+	case len(r.causes) > known: // the transaction may succeed without those rows' jobs
+		return r.enqueue(ctx, claim, rowByRow)
+	case len(claim.names) > 1:
+		return r.repeat(ctx, claim, err, 1, rowByRow)
+	case r.causes[claim.names[0]] == nil:
+		r.causes[claim.names[0]] = err
+		return r.enqueue(ctx, claim, rowByRow)
 	}
-	return r.enqueueParts(ctx, claim, b.names, err)
+	return err
 }
 
-// blame adds the rows that have caused err to r.causes, and reports whether it has found any.
-func (r *storeRound) blame(b *storeBatch, err error) bool {
+// repeat repeats a claim that has failed with cause, in parts of a size.
+func (r *storeRound) repeat(ctx context.Context, claim storeClaim, cause error, size int, mode storeMode) (err error) {
 	known := len(r.causes)
-	if len(b.names) == 1 && r.causes[b.names[0]] == nil {
-		r.causes[b.names[0]] = err
-	} else if partial, ok := errors.AsType[*settle.PublishError](err); ok && partial.Total == len(b.jobs) {
-		for i, cause := range settle.PublishErrors(partial, len(b.jobs)) {
-			if settle.IsPermanent(cause) {
-				r.causes[b.owners[i]] = cause
-			}
-		}
-	}
-	return len(r.causes) > known
-}
-
-// enqueueParts repeats a batch that has failed with cause in parts.
-func (r *storeRound) enqueueParts(ctx context.Context, claim storeClaim, names []string, cause error) (err error) {
-	known := len(r.causes)
+	names := claim.names
 	operation := database.Operation{DB: r.db, Name: "stored schedules", Table: r.tableName(), Logger: r.logger}
 	operation.Failed(len(names), cause).Repeat(func() bool {
-		for claim.names = range slices.Chunk(names, (len(names)+storeParts-1)/storeParts) {
-			failure := r.enqueue(ctx, claim)
+		for claim.names = range slices.Chunk(names, size) {
+			failure := r.enqueue(ctx, claim, mode)
 			err = cmp.Or(failure, err)
 			if failure != nil && (ctx.Err() != nil || !database.Reachable(ctx, r.db)) {
 				break
@@ -123,7 +141,7 @@ func (r *storeRound) enqueueParts(ctx context.Context, claim storeClaim, names [
 }
 
 // try runs one transaction. The batch is valid after an error too.
-func (r *storeRound) try(ctx context.Context, claim storeClaim) (*storeBatch, error) {
+func (r *storeRound) try(ctx context.Context, claim storeClaim, mode storeMode) (*storeBatch, error) {
 	call := admission.Call{Class: admission.App}
 	if located, ok := r.To.(interface{ Place() settle.Place }); ok {
 		call.Table = tableOf(located.Place().Queue)
@@ -135,17 +153,29 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim) (*storeBatch, er
 	b := new(storeBatch)
 	err := r.commit(waking, "enqueuing", func(ctx context.Context, t *storeTable, tx driver.Execer) error {
 		b = new(storeBatch)
-		rows, now, err := t.claim(ctx, tx, claim, storeBatchRows)
+		began := time.Now()
+		rows, now, err := t.claim(ctx, tx, claim, r.limit)
 		if err != nil || len(rows) == 0 {
 			return err
 		}
-		rows = r.advance(b, rows, now)
-		if err := r.publish(ctx, tx, b); err != nil {
+		limits := patience(mode, rows, time.Since(began))
+		r.advance(b, rows, now)
+		b.full = b.full || len(rows) == r.limit
+		publishing, err := database.Impatient(ctx, r.db, tx, limits)
+		if err != nil {
 			return err
 		}
-		return t.saveStates(ctx, tx, rows)
+		if mode == rowByRow {
+			err = r.publishEach(ctx, publishing, b, now)
+		} else {
+			err = r.publish(ctx, publishing, b, b.runs...)
+		}
+		if err != nil {
+			return err
+		}
+		return t.saveStates(ctx, tx, rows[:len(b.runs)])
 	})
-	if err == nil && len(b.jobs) > 0 {
+	if err == nil && slices.ContainsFunc(b.runs, func(runs *rowRuns) bool { return len(runs.jobs) > 0 }) {
 		if shared, err := r.db.Shared(ctx); err == nil { // otherwise the consumers' polls find the jobs
 			waking.Committed(shared)
 		}
@@ -153,58 +183,130 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim) (*storeBatch, er
 	return b, err
 }
 
-// advance changes claimed rows in memory, and adds their jobs to b. It returns the rows that fit into b.
-func (r *storeRound) advance(b *storeBatch, rows []*storedRow, now time.Time) []*storedRow {
-	whens := storedWhens{}
-	for _, row := range rows {
-		if len(b.jobs) >= storeBatchJobs {
-			break
-		}
-		b.names = append(b.names, row.name)
-		b.tries = max(b.tries, row.failures+1)
-		var jobs []settle.Message
-		cause := r.causes[row.name]
-		if cause == nil {
-			jobs, cause = row.advance(whens.get(row.times), now)
-		}
-		if cause != nil {
-			r.causes[row.name] = cause
-			b.failed = append(b.failed, row.name)
-			row.fail(cause, now)
-		}
-		b.jobs = append(b.jobs, jobs...)
-		b.owners = append(b.owners, slices.Repeat([]string{row.name}, len(jobs))...)
+// patience returns how long a transaction waits. A whole batch outwaits a short transaction. Its repetitions
+// may meet hundreds of locked keys, and wait as little as the speed of their claim allows. A row that is alone
+// gets more time with each failure, because the target may only be slow.
+func patience(mode storeMode, rows []*storedRow, claiming time.Duration) database.Patience {
+	p := database.Patience{Lock: time.Millisecond, Statement: 50*time.Millisecond + 4*claiming}
+	switch {
+	case mode == wholeBatch:
+		p.Lock += 50 * time.Millisecond
+		p.Statement += 500 * time.Millisecond
+	case len(rows) == 1:
+		p.Statement <<= min(max(rows[0].failures, 0), 10)
 	}
-	b.full = len(rows) == storeBatchRows || len(b.jobs) >= storeBatchJobs
-	return rows[:len(b.names)]
+	return p
 }
 
-// publish publishes the jobs of b. Each retry gets more time, because the target may only be slow.
-func (r *storeRound) publish(ctx context.Context, tx driver.Execer, b *storeBatch) error {
-	if len(b.jobs) == 0 {
+// advance changes claimed rows in memory, and adds those that fit to b.
+func (r *storeRound) advance(b *storeBatch, rows []*storedRow, now time.Time) {
+	var jobs int
+	for _, row := range rows {
+		runs := &rowRuns{row: row, claimed: *row}
+		cause := r.causes[row.name]
+		if cause == nil {
+			runs.jobs, cause = row.advance(r.whens.get(row.times), now)
+		}
+		if cause != nil {
+			r.fail(runs, cause, now)
+		}
+		b.runs = append(b.runs, runs)
+		if jobs += len(runs.jobs); jobs >= storeBatchJobs {
+			b.full = true
+			return
+		}
+	}
+}
+
+// fail makes a row record an error, and keep its instants.
+func (r *storeRound) fail(runs *rowRuns, cause error, now time.Time) {
+	r.causes[runs.row.name] = cause
+	runs.jobs = nil
+	*runs.row = runs.claimed
+	runs.row.fail(cause, now)
+	if database.Classify(r.db, cause).Locked {
+		runs.row.due = min(runs.row.due, now.Add(lockedRetry).UnixMicro())
+	}
+}
+
+// publishEach publishes the jobs of each row under a savepoint, and lets the rows fail whose publish does.
+func (r *storeRound) publishEach(ctx context.Context, tx driver.Execer, b *storeBatch, now time.Time) error {
+	set, back, _ := r.db.Dialect.Savepoint("settle_schedule")
+	statement := database.StatementContext(ctx, r.db)
+	var saved bool // the transaction is at the savepoint
+	for _, runs := range b.runs {
+		if len(runs.jobs) == 0 {
+			continue
+		}
+		if !saved {
+			if _, err := tx.Exec(statement, set); err != nil {
+				return err
+			}
+		}
+		cause := r.publish(ctx, tx, b, runs)
+		if saved = cause != nil; !saved {
+			continue
+		}
+		if _, err := tx.Exec(statement, back); err != nil { // the transaction is lost
+			if database.Blocked(r.db, cause) && runs.claimed.failures == 0 { // its retry is alone, and more patient
+				r.fail(runs, cause, now)
+			}
+			return cause
+		}
+		r.fail(runs, cause, now)
+	}
+	return nil
+}
+
+// publish publishes the jobs of rows of b. Each retry gets more time, because the target may only be slow.
+func (r *storeRound) publish(ctx context.Context, tx driver.Execer, b *storeBatch, all ...*rowRuns) error {
+	var jobs []settle.Message
+	var failures int64
+	for _, runs := range all {
+		jobs = append(jobs, runs.jobs...)
+		failures = max(failures, runs.claimed.failures)
+	}
+	if len(jobs) == 0 {
 		return nil
 	}
-	limit := time.Duration(b.tries) * (storePublishTimeout + time.Duration(len(b.jobs))*storeJobTimeout)
-	ctx, cancel := database.Line(r.db).Limit(schema.WithReport(ctx, &b.report), limit)
+	var report schema.PublishReport
+	limit := time.Duration(failures+1) * (storePublishTimeout + time.Duration(len(jobs))*storeJobTimeout)
+	ctx, cancel := database.Line(r.db).Limit(schema.WithReport(ctx, &report), limit)
 	defer cancel()
-	err := panics.Call("schedule: the To or a publish middleware of a store", func() error { return r.To.PublishIn(ctx, tx, b.jobs...) })
-	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("publishing timed out; look for an open transaction that holds the unique key or locks the table: %w", err)
+	err := panics.Call("schedule: the To or a publish middleware of a store", func() error { return r.To.PublishIn(ctx, tx, jobs...) })
+	switch {
+	case err == nil:
+		b.skipped += int(report.Skips.Load())
+		return nil
+	case database.Blocked(r.db, err):
+		return fmt.Errorf("waiting for an open transaction that holds the unique key or a lock on the table: %w", err)
+	case ctx.Err() != nil:
+		return fmt.Errorf("publishing timed out; look for a slow publish middleware or trigger: %w", err)
 	}
 	return err
 }
 
 // count adds a committed batch to the result, and logs its failed and skipped runs.
 func (r *storeRound) count(ctx context.Context, b *storeBatch) {
-	r.failed += len(b.failed)
-	r.advanced += len(b.names) - len(b.failed)
-	if len(b.failed) > 0 {
-		if total, allow := r.warnings.Add("failed", len(b.failed), throttle.Limits{Interval: logInterval, MaxKeys: 2}); allow {
-			r.logger.ErrorContext(ctx, "schedule: stored schedule not enqueued; retrying", "schedule", b.failed[0], "total", total, "error", r.causes[b.failed[0]])
+	var failed []string
+	for _, runs := range b.runs {
+		cause := r.causes[runs.row.name]
+		if cause == nil {
+			r.advanced++
+			continue
+		}
+		r.failed++
+		if runs.claimed.failures > 0 || !database.Blocked(r.db, cause) { // most locks are gone by the first retry
+			failed = append(failed, runs.row.name)
 		}
 	}
-	if skipped := int(b.report.Skips.Load()); skipped > 0 {
-		if total, allow := r.warnings.Add("skipped", skipped, throttle.Limits{Interval: time.Hour, MaxKeys: 2}); allow {
+	if len(failed) > 0 {
+		if total, allow := r.warnings.Add("failed", len(failed), throttle.Limits{Interval: logInterval, MaxKeys: 2}); allow {
+			r.logger.ErrorContext(ctx, "schedule: stored schedule not enqueued; retrying", "schedule", failed[0], "total", total, "error", r.causes[failed[0]])
+		}
+	}
+	if b.skipped > 0 {
+		if total, allow := r.warnings.Add("skipped", b.skipped, throttle.Limits{Interval: time.Hour, MaxKeys: 2}); allow {
 			r.logger.WarnContext(ctx, "schedule: stored runs skipped as duplicates", "table", r.tableName(), "total", total,
 				"hint", "an earlier job holds the unique key; check the queue's workers, and that each schedule has its own key")
 		}

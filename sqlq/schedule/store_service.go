@@ -23,10 +23,14 @@ import (
 // that have failed are retried on a separate goroutine, so that they delay no others.
 
 const (
-	storePoll   = time.Second            // the longest time between polls, which find the changes of other processes
-	storeGather = 50 * time.Millisecond  // the pause after a small batch, so that later runs share a transaction
-	storeLocked = 200 * time.Millisecond // the pause if all due rows are locked
-	storeCheck  = 15 * time.Second       // between counts of overdue schedules
+	storePoll   = time.Second           // the longest time between polls, which find the changes of other processes
+	storeGather = 50 * time.Millisecond // the pause after a small batch, so that later runs share a transaction
+	storeCheck  = 15 * time.Second      // between counts of overdue schedules
+	// Due rows that are locked are tried again after firstLocked, and the delay doubles up to lastLocked.
+	firstLocked = 200 * time.Millisecond
+	lastLocked  = 2 * time.Second
+	// storeRetryRows is how many failed rows are retried in each storePoll, as long as none succeeds.
+	storeRetryRows = 2 * storePartRows
 )
 
 var _ settle.Service = (*Store)(nil)
@@ -38,6 +42,33 @@ type storeWorker struct {
 	logger   *slog.Logger
 	retries  chan time.Time // receives the database's time when a retry is due
 	warnings throttle.Keyed
+	locked   lockedRows // only enqueueDue uses it
+}
+
+// lockedRows lets polls and claims pass over the due rows that other transactions have locked. The server
+// would otherwise read them all for each batch.
+type lockedRows struct {
+	before time.Time     // a claim has taken every row that was due before then, unless it was locked
+	delay  time.Duration // until the next try; zero if no row is left
+	until  time.Time     // the time of that try, on this process's clock
+}
+
+// from returns the earliest due time that the next poll and claim consider. It is zero for all rows.
+func (l *lockedRows) from() time.Time {
+	if time.Now().Before(l.until) {
+		return l.before
+	}
+	return time.Time{}
+}
+
+// observe plans the next try after a poll of all rows.
+func (l *lockedRows) observe(o storeOutlook) {
+	if o.due.IsZero() || o.due.After(o.now) || o.due.After(l.before) {
+		l.delay = 0
+		return
+	}
+	l.delay = min(max(2*l.delay, firstLocked), lastLocked)
+	l.until = time.Now().Add(l.delay)
 }
 
 // Serve implements [settle.Service]. It enqueues each instant once, in the transaction that advances its
@@ -86,13 +117,17 @@ func (w *storeWorker) enqueueDue(ctx context.Context, report func(error)) {
 	var failures int
 	for {
 		var pause time.Duration
-		outlook, err := w.poll(ctx)
+		from := w.locked.from()
+		outlook, err := w.poll(ctx, from)
 		if err == nil {
 			if !opened {
 				report(nil) // a restart may meet a bad row in its first batch
 			}
 			opened = true
-			pause, err = w.act(ctx, outlook)
+			pause, err = w.act(ctx, from, outlook)
+			if w.locked.delay > 0 {
+				pause = min(pause, time.Until(w.locked.until))
+			}
 		}
 		switch {
 		case ctx.Err() != nil:
@@ -120,23 +155,26 @@ func (w *storeWorker) enqueueDue(ctx context.Context, report func(error)) {
 	}
 }
 
-func (w *storeWorker) poll(ctx context.Context) (outlook storeOutlook, err error) {
+func (w *storeWorker) poll(ctx context.Context, from time.Time) (outlook storeOutlook, err error) {
 	ctx, end := database.Admit(ctx, w.db, admission.Poll, w.tableName(), callTimeout)
 	defer end()
 	err = w.read(ctx, "polling", func(ctx context.Context, t *storeTable, ex driver.Execer) (err error) {
-		outlook, err = t.poll(ctx, ex)
+		outlook, err = t.poll(ctx, ex, from)
 		return err
 	})
 	return outlook, err
 }
 
 // act enqueues one batch if rows are due, and returns the time until the next poll.
-func (w *storeWorker) act(ctx context.Context, outlook storeOutlook) (pause time.Duration, err error) {
+func (w *storeWorker) act(ctx context.Context, from time.Time, outlook storeOutlook) (pause time.Duration, err error) {
 	if !outlook.retry.IsZero() && !outlook.retry.After(outlook.now) {
 		select {
 		case w.retries <- outlook.now:
 		default:
 		}
+	}
+	if from.IsZero() {
+		w.locked.observe(outlook)
 	}
 	if outlook.due.IsZero() {
 		return storePoll, nil
@@ -144,12 +182,15 @@ func (w *storeWorker) act(ctx context.Context, outlook storeOutlook) (pause time
 	if outlook.due.After(outlook.now) {
 		return min(outlook.due.Sub(outlook.now), storePoll), nil
 	}
-	done, err := w.round(ctx, storeClaim{due: outlook.now})
+	done, err := w.round(ctx, storeClaim{from: from, due: outlook.now}, storeBatchRows)
+	if from.IsZero() && (done.more || err != nil) { // rows may be left that are not locked
+		w.locked = lockedRows{}
+	}
 	switch {
-	case done.advanced+done.failed == 0:
-		return storeLocked, err
-	case done.more:
+	case done.more && done.advanced+done.failed > 0:
 		return 0, nil // an error recurs once the other rows are done
+	case err == nil && !done.more:
+		w.locked.before = outlook.now
 	}
 	return storeGather, err
 }
@@ -159,7 +200,8 @@ var (
 	storeCheckTask = outage.Task{Name: "counting overdue stored schedules", Effect: "they are not reported"}
 )
 
-// retryFailed retries one batch of failed rows for each poll, and more while they succeed.
+// retryFailed retries a few failed rows in each storePoll, and whole batches while they succeed. A failure
+// that concerns all rows therefore causes little load, however many there are.
 func (w *storeWorker) retryFailed(ctx context.Context) {
 	var check outage.Check
 	for {
@@ -167,10 +209,13 @@ func (w *storeWorker) retryFailed(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case now := <-w.retries:
-			for more := true; more; {
-				done, err := w.round(ctx, storeClaim{failing: true, due: now})
+			for limit, more := storeRetryRows, true; more; limit = storeBatchRows {
+				done, err := w.round(ctx, storeClaim{failing: true, due: now}, limit)
 				check.Record(ctx, w.logger, storeRetryTask, err)
 				more = done.more && done.advanced > 0
+				if done.advanced == 0 {
+					ctxtime.Sleep(ctx, storePoll)
+				}
 			}
 		}
 	}

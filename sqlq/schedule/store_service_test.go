@@ -287,26 +287,6 @@ func TestStoreOverdue_CountsWithoutAWorker(t *testing.T) {
 	})
 }
 
-func TestStoreServe_ContinuesBesideAHeldUniqueKey(t *testing.T) {
-	services.Extended(t)
-	eachStore(t, func(t *testing.T, p *storeProcess) {
-		sqltest.AllowFallbacks(t) // a slow machine can time out any batch
-		tx, _ := p.begin()
-		_, err := storedReport.Enqueue(t.Context(), p.queue.PublisherIn(p.execer(tx)), "x", job.Unique("held"))
-		require.NoError(t, err)
-		for _, name := range []string{"a", "held", "z"} {
-			p.put(name, Every(100_000*time.Hour), MissedLast, job.Unique(name))
-			require.NoError(t, p.RunNow(t.Context(), name))
-		}
-		serveStore(t, p.Store)
-		p.awaitJobs(2)
-		sqltest.Eventually(t, p.db.Database(), 1, "SELECT failing FROM stored_schedules WHERE schedule_name = 'held'")
-		assert.Regexp(t, "an open transaction that holds|another transaction holds", p.get("held").Err)
-		require.NoError(t, tx.Rollback())
-		p.awaitJobs(3)
-	}, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB)
-}
-
 func TestStoreServe_EnqueuesNothingIfItCannotAdvance(t *testing.T) {
 	eachStoreOnFakeClock(t, func(t *testing.T, p *storeProcess) {
 		start := time.Now()

@@ -212,18 +212,19 @@ func (t *storeTable) remove(ctx context.Context, tx driver.Execer, names ...stri
 // storeClaim selects the rows of a batch.
 type storeClaim struct {
 	failing bool      // the rows that wait for a retry, instead of the others
+	from    time.Time // if set, the rows must not have been due before then
 	due     time.Time // the rows must be due by then
 	names   []string  // if set, only these rows
 }
 
 // claim locks up to limit due rows, oldest first. It skips locked rows.
 func (t *storeTable) claim(ctx context.Context, tx driver.Execer, c storeClaim, limit int) ([]*storedRow, time.Time, error) {
-	args := schema.Args{"failing": bit(c.failing), "due": c.due.UnixMicro()}
+	args := schema.Args{"failing": bit(c.failing), "from": c.from.UnixMicro(), "due": c.due.UnixMicro()}
 	from := t.through("due") + " WHERE"
 	if c.names != nil {
 		from = t.through("PRIMARY") + " WHERE " + t.named(c.names, args) + " AND"
 	}
-	from = t.DB.Dialect.First(from+" failing = :failing AND due_at <= :due ORDER BY due_at", limit)
+	from = t.DB.Dialect.First(from+" failing = :failing AND due_at BETWEEN :from AND :due ORDER BY due_at", limit)
 	if !t.DB.OneWriter {
 		from += " FOR UPDATE SKIP LOCKED"
 	}
@@ -261,13 +262,15 @@ type storeOutlook struct {
 	retry time.Time // of the first row that has failed, or zero
 }
 
-// poll reads the first row of each half of the index.
-func (t *storeTable) poll(ctx context.Context, ex driver.Execer) (storeOutlook, error) {
-	first := func(failing int) string {
-		return t.DB.Dialect.First(fmt.Sprintf("SELECT due_at FROM %s WHERE failing = %d AND due_at IS NOT NULL ORDER BY due_at", t.through("due"), failing), 1)
+// poll reads the first row of each half of the index. Unless they have failed, it ignores the rows that were
+// due before from.
+func (t *storeTable) poll(ctx context.Context, ex driver.Execer, from time.Time) (storeOutlook, error) {
+	first := func(which string) string {
+		return t.DB.Dialect.First(fmt.Sprintf("SELECT due_at FROM %s WHERE %s ORDER BY due_at", t.through("due"), which), 1)
 	}
 	var now, due, retry sql.NullInt64
-	_, err := t.QueryRow(ctx, ex, fmt.Sprintf("SELECT %s, (%s), (%s)", t.Clock(), first(0), first(1)), schema.Args{}, &now, &due, &retry)
+	query := fmt.Sprintf("SELECT %s, (%s), (%s)", t.Clock(), first("failing = 0 AND due_at >= :from"), first("failing = 1 AND due_at IS NOT NULL"))
+	_, err := t.QueryRow(ctx, ex, query, schema.Args{"from": from.UnixMicro()}, &now, &due, &retry)
 	return storeOutlook{timeOrZero(now), timeOrZero(due), timeOrZero(retry)}, err
 }
 
@@ -280,7 +283,7 @@ func timeOrZero(micros sql.NullInt64) time.Time {
 
 // late counts the rows that are failing or overdue, and returns the name of one. It prefers a failing row.
 func (t *storeTable) late(ctx context.Context, ex driver.Execer) (count int, name string, err error) {
-	o, err := t.poll(ctx, ex)
+	o, err := t.poll(ctx, ex, time.Time{})
 	if err != nil {
 		return 0, "", err
 	}
