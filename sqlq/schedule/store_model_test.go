@@ -62,15 +62,70 @@ func modelSeeds(t *testing.T, kind string) (first, last uint64) {
 	return 1, 2
 }
 
-// modelTimes are times that are all multiples of a period.
+// modelTimes are times that are a period apart.
 type modelTimes struct {
 	when   When
 	period time.Duration
 }
 
-func (m modelTimes) after(at time.Time) time.Time {
-	period := m.period.Nanoseconds()
-	return time.Unix(0, (at.UnixNano()/period+1)*period).UTC()
+// after returns the first instant after at, whatever the end. Only a job's header and Next include the offset.
+func (s *modelSchedule) after(at time.Time) time.Time {
+	origin := time.Unix(0, 0)
+	if start := s.put.Start; !start.IsZero() {
+		at = later(at, start.Add(-1))
+		if _, ok := s.times.when.(every); ok {
+			origin = start.Add(-s.times.period)
+		}
+	}
+	return origin.Add((at.Sub(origin)/s.times.period + 1) * s.times.period).UTC()
+}
+
+func later(a, b time.Time) time.Time {
+	return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare)
+}
+
+func (s *modelSchedule) endsBefore(at time.Time) bool {
+	return !s.put.End.IsZero() && at.After(s.put.End)
+}
+
+// count adds the instants that are due at now to owed.
+func (s *modelSchedule) count(now time.Time) {
+	for at := s.after(s.counted); !s.paused && !at.After(now.Add(-s.offset)) && !s.endsBefore(at); at = s.after(at) {
+		s.owed = append(s.owed, at)
+		s.counted = at
+	}
+}
+
+// settle removes the first n instants from owed.
+func (s *modelSchedule) settle(n int) {
+	s.last = s.owed[n-1]
+	s.owed = s.owed[n:]
+}
+
+// follow takes over the state of old, as of a put at now. A new spread moves the instants, and adds or removes none.
+func (s *modelSchedule) follow(old *modelSchedule, now time.Time) {
+	s.paused = s.paused || old.paused
+	s.requested = old.requested
+	s.last = old.last
+	if s.paused {
+		return
+	}
+	s.owed, s.counted = old.owed, old.counted
+	reached := now.Add(-old.offset)
+	ends := !s.put.End.Equal(old.put.End) && (s.endsBefore(reached) || old.endsBefore(reached))
+	if ends || s.times.period != old.times.period || !s.put.Start.Equal(old.put.Start) {
+		s.owed = slices.DeleteFunc(s.owed, func(at time.Time) bool { return at.After(reached) || s.endsBefore(at) || old.endsBefore(at) })
+		s.counted = later(reached, s.last)
+		if s.missed != MissedAll {
+			s.owed = s.owed[max(len(s.owed)-1, 0):]
+		}
+	}
+	s.count(now)
+	moved := func(at time.Time) bool { return at.After(reached) && !at.After(now.Add(-s.offset)) }
+	if s.missed == MissedNone && slices.ContainsFunc(s.owed, moved) { // it would be too late
+		s.counted = now.Add(-s.offset).UTC()
+		s.owed = []time.Time{s.counted}
+	}
 }
 
 // modelSchedule is what the model knows of one schedule.
@@ -80,10 +135,12 @@ type modelSchedule struct {
 	missed         Missed
 	body, queue    string
 	unique, paused bool
-	counted        time.Time   // owed covers the instants up to this time
-	owed           []time.Time // the instants that are due and not enqueued
-	requested      time.Time   // of RunNow
-	excused        time.Time   // it may be in backoff until then
+	offset         time.Duration // of the spread
+	last           time.Time     // the latest instant that was paid or skipped
+	counted        time.Time     // owed covers the instants up to this time
+	owed           []time.Time   // the instants that are due and not enqueued
+	requested      time.Time     // of RunNow
+	excused        time.Time     // it may be in backoff until then
 }
 
 // rejectedBody marks a job that the processes reject while storeModel.rejecting is set.
@@ -242,7 +299,12 @@ func (m *storeModel) change(s *Store, name string) (commit func()) {
 	case "resume":
 		m.note("resume %q", name)
 		err = s.Resume(ctx, name)
-		commit = func() { known.paused = false }
+		commit = func() {
+			if known.paused {
+				known.paused = false
+				known.counted = later(now.Add(-known.offset), known.last)
+			}
+		}
 	case "run":
 		m.note("run %q", name)
 		err = s.RunNow(ctx, name)
@@ -306,28 +368,37 @@ func (m *storeModel) newVersion(name string) (_ Stored, commit func()) {
 		times: pickOne(m, modelTimes{Every(time.Second), time.Second}, modelTimes{Every(2500 * time.Millisecond), 2500 * time.Millisecond},
 			modelTimes{Every(7*time.Second + 1), 7*time.Second + 1}, modelTimes{Cron("* * * * *", ""), time.Minute},
 			modelTimes{Cron("*/3 * * * *", "Asia/Kolkata"), 3 * time.Minute}),
-		missed:  pickOne(m, MissedLast, MissedAll, MissedAll, MissedNone),
-		body:    fmt.Sprint(pickOne(m, "version", "version", "version", rejectedBody), " ", m.versions),
-		queue:   pickOne(m, "main", "other"),
-		unique:  m.random.IntN(5) == 0,
-		counted: time.Now(),
+		missed: pickOne(m, MissedLast, MissedAll, MissedAll, MissedNone),
+		body:   fmt.Sprint(pickOne(m, "version", "version", "version", rejectedBody), " ", m.versions),
+		queue:  pickOne(m, "main", "other"),
+		unique: m.random.IntN(5) == 0,
+		paused: m.random.IntN(10) == 0,
 	}
 	var options []job.Option
 	if next.unique {
 		options = append(options, job.Unique(name))
 	}
-	m.note("put %q: %v, missed %d, %q, %s, unique %t", name, next.times.when, next.missed, next.body, next.queue, next.unique)
+	now := time.Now().UTC()
+	near := func() time.Time { return now.Add(time.Duration(m.random.IntN(20_000)-8000) * time.Millisecond) }
+	start, end := pickOne(m, time.Time{}, time.Time{}, near()), pickOne(m, time.Time{}, time.Time{}, near())
+	if old := m.schedules[name]; old != nil && m.random.IntN(2) == 0 {
+		next.times, start = old.times, old.put.Start
+	}
+	if !end.IsZero() {
+		end = later(start, end)
+	}
+	spread := pickOne(m, 0, 0, next.times.period, 10*time.Second, 2*time.Minute)
+	next.offset = (&storedRow{name: name, storedDefinition: storedDefinition{spread: spread}}).offset()
+	next.counted = now.Add(-next.offset)
+	m.note("put %q: %v from %v to %v, offset %v, missed %d, %q, %s, unique %t, paused %t",
+		name, next.times.when, start, end, next.offset, next.missed, next.body, next.queue, next.unique, next.paused)
 	next.put = Stored{
 		Name: name, When: next.times.when, Missed: next.missed, Queue: next.queue, Job: storedReport.Template(next.body, options...),
+		Start: start, End: end, Spread: spread, Paused: next.paused,
 	}
 	return next.put, func() {
 		if old := m.schedules[name]; old != nil {
-			next.paused = old.paused
-			next.owed = old.owed
-			next.requested = old.requested
-			if next.missed != MissedAll && old.times.period != next.times.period {
-				next.owed = old.owed[max(len(old.owed)-1, 0):]
-			}
+			next.follow(old, now)
 		}
 		m.schedules[name] = &next
 	}
@@ -358,10 +429,7 @@ func (m *storeModel) pass(d time.Duration) {
 	synctest.Wait()
 	now := time.Now()
 	for _, s := range m.schedules {
-		for at := s.times.after(s.counted); !s.paused && !at.After(now); at = s.times.after(at) {
-			s.owed = append(s.owed, at)
-		}
-		s.counted = now
+		s.count(now)
 	}
 	for _, j := range m.jobsAfter(m.seen) {
 		m.seen = j.id
@@ -387,15 +455,15 @@ func (m *storeModel) pay(j storedJob) {
 	}
 	enqueued := stamp(j.headers.Get("enqueued")).orZero()
 	require.False(m.t, enqueued.Before(j.instant), "%+v is early", j)
-	i := slices.IndexFunc(s.owed, j.instant.Equal)
-	superseded := i >= 0 && i+1 < len(s.owed) && !s.owed[i+1].After(enqueued)
+	i := slices.IndexFunc(s.owed, j.instant.Add(-s.offset).Equal)
+	superseded := i >= 0 && i+1 < len(s.owed) && !s.owed[i+1].Add(s.offset).After(enqueued)
 	allowed := map[Missed]bool{
 		MissedAll:  i == 0,
 		MissedLast: i >= 0 && !superseded,
 		MissedNone: i >= 0 && !superseded && enqueued.Sub(j.instant) <= time.Minute,
 	}
 	if allowed[s.missed] {
-		s.owed = s.owed[i+1:]
+		s.settle(i + 1)
 		return
 	}
 	require.True(m.t, j.instant.Equal(s.requested), "%+v is not owed; the schedule owes %v", j, s.owed)
@@ -407,10 +475,11 @@ func (m *storeModel) compare(stored Stored, now time.Time) {
 	s := m.schedules[stored.Name]
 	require.NotNil(m.t, s, "%q was deleted", stored.Name)
 	taken := s.unique && m.keys[s.queue+stored.Name]
-	if handled := len(slices.DeleteFunc(slices.Clone(s.owed), stored.Last.Before)); handled > 0 {
-		tooOld := s.missed == MissedNone && now.Sub(stored.Last) > time.Minute
+	pending := func(at time.Time) bool { return !stored.Next.IsZero() && !at.Add(s.offset).Before(stored.Next) }
+	if handled := len(slices.DeleteFunc(slices.Clone(s.owed), pending)); handled > 0 {
+		tooOld := s.missed == MissedNone && now.Sub(s.owed[handled-1].Add(s.offset)) > time.Minute
 		require.True(m.t, taken || tooOld, "%q has lost %v", stored.Name, s.owed[:handled])
-		s.owed = s.owed[handled:]
+		s.settle(handled)
 	}
 	if taken && !stored.RunRequested {
 		s.requested = time.Time{}
@@ -418,9 +487,9 @@ func (m *storeModel) compare(stored Stored, now time.Time) {
 	var next time.Time
 	switch {
 	case len(s.owed) > 0:
-		next = s.owed[0]
-	case !s.paused:
-		next = s.times.after(now)
+		next = s.owed[0].Add(s.offset)
+	case !s.paused && !s.endsBefore(s.after(s.counted)):
+		next = s.after(s.counted).Add(s.offset)
 	}
 	require.Equal(m.t, next, stored.Next, "the next instant of %q", stored.Name)
 	require.Equal(m.t, s.paused, stored.Paused, stored.Name)
@@ -440,7 +509,7 @@ func (m *storeModel) catchUp() {
 	m.pass(4 * time.Second)
 	for name, s := range m.schedules {
 		if began.After(s.excused) {
-			require.False(m.t, slices.ContainsFunc(s.owed, began.After), "%q still owes %v", name, s.owed)
+			require.False(m.t, slices.ContainsFunc(s.owed, began.Add(-s.offset).After), "%q still owes %v", name, s.owed)
 			require.Zero(m.t, s.requested, "%q still owes a requested run", name)
 		}
 	}

@@ -16,8 +16,6 @@ import (
 // This file has the rules by which a stored schedule changes. It does no I/O and reads no clock.
 
 const (
-	// maxKept is the most due instants that a put keeps when it changes a schedule's times.
-	maxKept        = 1000
 	maxStoredError = 500 // bytes
 	// A failed enqueue is retried after firstRetry, and the delay doubles up to lastRetry. It has no jitter,
 	// so that rows which fail together share one UPDATE.
@@ -31,17 +29,14 @@ type storedRow struct {
 	storedDefinition
 	storedState
 	endsWithRequest bool // the last job of advance is that of a RunNow; it has no column
-
-	queueOrigin int64
-	start, end  stamp // empty for none
-	spread      time.Duration
 }
 
 // storedState has the columns that change without a put. Rows with equal states share one UPDATE.
 type storedState struct {
 	paused bool
 	// upcoming lists the next instants, separated by spaces. The schedule's times continue from the last of
-	// them. Any others were due when a put changed those times. It is empty during a pause.
+	// them, which may be after the end. Any others were due when a put changed those times. It is empty during
+	// a pause. Like last, it does not include the offset of the spread.
 	upcoming  string
 	last      stamp  // empty before the first instant
 	requested stamp  // the time of a pending RunNow, or empty
@@ -60,13 +55,22 @@ func (r *storedRow) isPlaceholder() bool { return r.times.expression == "" }
 type timeline struct {
 	listed []time.Time // sorted, and not empty
 	When
+	end time.Time // limits the last listed instant and those that follow; zero for none
 }
 
-func (l timeline) Next(after time.Time) time.Time {
-	if i := slices.IndexFunc(l.listed, after.Before); i >= 0 {
+func (l timeline) Next(after time.Time) (next time.Time) {
+	switch i := slices.IndexFunc(l.listed, after.Before); i {
+	case -1:
+		next = l.When.Next(after)
+	case len(l.listed) - 1:
+		next = l.listed[i]
+	default:
 		return l.listed[i]
 	}
-	return l.When.Next(after)
+	if !l.end.IsZero() && next.After(l.end) {
+		return time.Time{}
+	}
+	return next
 }
 
 // start returns a time just before the first instant.
@@ -91,90 +95,52 @@ func (s stamp) orZero() time.Time {
 }
 
 // plan sets the upcoming instants without the zero times, and ends any backoff.
-func (s *storedState) plan(instants ...time.Time) {
+func (r *storedRow) plan(instants ...time.Time) {
 	var texts []string
 	for _, at := range instants {
 		if !at.IsZero() {
 			texts = append(texts, formatTime(at))
 		}
 	}
-	s.upcoming = strings.Join(texts, " ")
-	s.retryNow()
+	r.upcoming = strings.Join(texts, " ")
+	r.retryNow()
 }
 
 // retryNow ends any backoff, and makes the row due at its first run.
-func (s *storedState) retryNow() {
-	s.failures = 0
-	s.due = 0
-	if first := s.firstRun(); !first.IsZero() {
-		s.due = first.Add(time.Microsecond - 1).UnixMicro()
+func (r *storedRow) retryNow() {
+	r.failures = 0
+	r.due = 0
+	if first := r.firstRun(); !first.IsZero() {
+		r.due = first.Add(time.Microsecond - 1).UnixMicro()
 	}
 }
 
-// next returns the first upcoming instant, or zero.
-func (s *storedState) next() time.Time {
-	text, _, _ := strings.Cut(s.upcoming, " ")
-	return stamp(text).orZero()
+// next returns the first upcoming instant with its offset, or zero.
+func (r *storedRow) next() time.Time {
+	text, _, kept := strings.Cut(r.upcoming, " ")
+	at := stamp(text).orZero()
+	if at.IsZero() || !kept && r.endsBefore(at) {
+		return time.Time{}
+	}
+	return at.Add(r.offset())
 }
 
 // firstRun returns the earlier of the next instant and a requested run, or zero if there is neither.
-func (s *storedState) firstRun() time.Time {
-	next := s.next()
-	if requested := s.requested.orZero(); next.IsZero() || !requested.IsZero() && requested.Before(next) {
+func (r *storedRow) firstRun() time.Time {
+	next := r.next()
+	if requested := r.requested.orZero(); next.IsZero() || !requested.IsZero() && requested.Before(next) {
 		return requested
 	}
 	return next
 }
 
 // following returns the first instant of w after both now and the last instant. The last instant is later
-// only if the database's clock was set back.
+// only if the spread has grown, or the database's clock was set back.
 func (s *storedState) following(w When, now time.Time) time.Time {
 	if last := s.last.orZero(); last.After(now) {
 		return w.Next(last)
 	}
 	return w.Next(now)
-}
-
-// put replaces the definition, whose times are w. It keeps the instants that are due.
-func (r *storedRow) put(def storedDefinition, w When, now time.Time) error {
-	old := r.times
-	r.storedDefinition = def
-	listed, _ := r.instants() // a put repairs the column
-	next := r.following(w, now)
-	switch {
-	case next.IsZero():
-		return fmt.Errorf("When %q has no instant in the next eight years; correct the expression", w)
-	case r.paused:
-		r.plan()
-	case len(listed) == 0 || listed[0].After(now):
-		r.plan(next)
-	case old == def.times:
-		r.plan(listed...)
-	default:
-		kept, err := keptInstants(timeline{listed, old.parse()}, Missed(def.missed), now)
-		if err != nil {
-			return err
-		}
-		r.plan(append(kept, next)...)
-	}
-	return nil
-}
-
-// keptInstants returns the due instants of old that may still be enqueued.
-func keptInstants(old timeline, missed Missed, now time.Time) (kept []time.Time, err error) {
-	if validateWhen(old.When) != nil { // only the listed instants are known
-		return slices.DeleteFunc(old.listed, now.Before), nil
-	}
-	if missed != MissedAll {
-		kept, _ = due(old, MissedLast, old.start(), now)
-		return kept, nil
-	}
-	for at := old.listed[0]; !at.IsZero() && !at.After(now); at = old.Next(at) {
-		if kept = append(kept, at); len(kept) > maxKept {
-			return nil, fmt.Errorf("more than %d missed instants would be lost; let a worker enqueue them first, or pause the schedule to drop them", maxKept)
-		}
-	}
-	return kept, nil
 }
 
 func (r *storedRow) pause(time.Time) error {
@@ -187,12 +153,12 @@ func (r *storedRow) resume(now time.Time) error {
 	if !r.paused {
 		return nil
 	}
-	w := r.times.parse()
-	if err := checkStoredWhen(w); err != nil {
+	w := storedWhens{}.get(r.times)
+	if err := checkStoredWhen(w.When); err != nil {
 		return err
 	}
 	r.paused = false
-	r.plan(r.following(w, now))
+	r.plan(r.following(r.started(w), r.reached(now)))
 	return nil
 }
 
@@ -224,20 +190,8 @@ func (r *storedRow) advance(w cachedWhen, now time.Time) ([]settle.Message, erro
 		return nil, fmt.Errorf("the column missed has the unknown value %d; put the schedule again", r.missed)
 	}
 	var runs []time.Time
-	if len(listed) > 0 && !listed[0].After(now) {
-		line := timeline{listed, w}
-		var until time.Time
-		runs, until = due(line, Missed(r.missed), line.start(), now)
-		switch {
-		case len(runs) == 0:
-			r.miss(line, listed[0], until.Add(1))
-		case job.Unique.Key != "": // otherwise the job resets the count
-			r.miss(line, listed[0], runs[0])
-		}
-		r.last = stamp(formatTime(until))
-		if listed = slices.DeleteFunc(listed, func(at time.Time) bool { return !at.After(until) }); len(listed) == 0 {
-			listed = append(listed, w.Next(until))
-		}
+	if len(listed) > 0 {
+		runs, listed = r.passDue(listed, w, job.Unique.Key != "", now)
 	}
 	if requested := r.requested.orZero(); !requested.IsZero() {
 		runs = append(runs, requested)
@@ -249,6 +203,31 @@ func (r *storedRow) advance(w cachedWhen, now time.Time) ([]settle.Message, erro
 		r.due = max(r.due, now.UnixMicro())
 	}
 	return r.jobsAt(job, runs), nil
+}
+
+// passDue returns the instants to enqueue with their offset, and what remains of listed.
+func (r *storedRow) passDue(listed []time.Time, w cachedWhen, unique bool, now time.Time) (runs, rest []time.Time) {
+	line := timeline{listed, r.started(w), r.end.orZero()}
+	if _, ok := w.When.(*cronWhen); ok {
+		listed[len(listed)-1] = realInstant(line.When, listed[len(listed)-1])
+	}
+	runs, until := due(line, Missed(r.missed), line.start(), r.reached(now))
+	switch {
+	case until.IsZero():
+		return nil, listed
+	case len(runs) == 0:
+		r.miss(line, listed[0], until.Add(1))
+	case unique: // otherwise the job resets the count
+		r.miss(line, listed[0], runs[0])
+	}
+	r.last = stamp(formatTime(until))
+	if rest = slices.DeleteFunc(listed, func(at time.Time) bool { return !at.After(until) }); len(rest) == 0 {
+		rest = append(rest, line.When.Next(until))
+	}
+	for i := range runs {
+		runs[i] = runs[i].Add(r.offset())
+	}
+	return runs, rest
 }
 
 // jobsAt returns a copy of job for each instant.
@@ -278,9 +257,16 @@ func (s *storedState) fail(cause error, now time.Time) {
 // stored returns the row as Get and List do.
 func (r *storedRow) stored(w When, now time.Time) Stored {
 	first := r.firstRun()
-	return Stored{
-		Name: r.name, When: w, Queue: r.queue, Job: r.job, Missed: Missed(r.missed), Paused: r.paused,
+	s := Stored{
+		Name: r.name, When: w, Queue: r.queue, Destination: r.queue, Job: r.job, Missed: Missed(r.missed), Paused: r.paused,
 		Last: r.last.orZero(), Next: r.next(), RunRequested: r.requested != "", Overdue: !first.IsZero() && now.Sub(first) > missedAfter,
 		Err: r.err(), LastRunOnce: r.lastRunOnce.orZero(),
+		Start: r.start.orZero(), End: r.end.orZero(), Spread: r.spread,
 	}
+	s.Ended = r.end != "" && s.Next.IsZero() && (!r.paused || r.endsBefore(r.reached(now)))
+	if r.queueOrigin == queueImplied {
+		s.Queue = ""
+		s.Job = r.routedJob
+	}
+	return s
 }

@@ -87,7 +87,7 @@ func (s *Store) listFor(prefix string, schedules []Stored) (*syncList, error) {
 // has reports whether the list has the row as it is.
 func (l *syncList) has(r *storedRow) bool {
 	put := l.puts[r.name]
-	return put != nil && put.def == r.storedDefinition && (r.paused || !put.paused)
+	return put != nil && r.hasDefinition(put.def) && (r.paused || !put.paused)
 }
 
 // isStored reports whether the table equals the list already.

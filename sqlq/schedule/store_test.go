@@ -42,8 +42,8 @@ func TestStorePut_RejectsWhatCannotBeStored(t *testing.T) {
 		{func(s *Stored) { s.When = Cron("0 7 * * *", "Local") }, "the zone Local"},
 		{func(s *Stored) { s.When = Every(time.Millisecond) }, "shorter than a second"},
 		{func(s *Stored) { s.When = until{} }, "custom type schedule.until"},
-		{func(s *Stored) { s.Missed = 3 }, "Missed has the unknown value 3"},
-		{func(s *Stored) { s.Job = nil }, "Job is nil"},
+		{func(s *Stored) { s.Missed = 3 }, "invalid Missed: unknown value 3"},
+		{func(s *Stored) { s.Job = nil }, "invalid Job: it is nil"},
 		{func(s *Stored) { s.Job = storedReport.Template(strings.Repeat("x", maxStoredJob)) }, "the limit is 65536"},
 		{func(s *Stored) { s.Job = job.Define[func()]("f").Template(func() {}) }, "cannot encode"},
 		{with(job.Header("h", []byte{0xff})), "not valid UTF-8"},
@@ -79,12 +79,12 @@ func TestStoreGet_ReturnsWhatPutAccepts(t *testing.T) {
 		name := strings.Repeat("😀", 63) + "'\\ "
 		for _, when := range []When{Cron("0 7 * * MON", "Europe/Berlin"), Cron("@daily", "UTC"), Cron(" 0 7 * * * ", ""), Every(time.Hour / 7)} {
 			template := storedReport.Template(strings.Repeat("ü", 30_000), job.Key("k\x00"), job.Priority(-3), job.Header("n", int64(7)),
-				job.Delay(time.Second), job.Expires(time.Hour), job.UniqueFor("u", time.Minute), job.AttemptLimit(2))
+				job.Delay(time.Second), job.Expires(time.Hour), job.UniqueFor("u", time.Minute), job.AttemptLimit(2), job.To("main"))
 			require.NoError(t, p.Put(t.Context(), Stored{Name: name, When: when, Job: template, Missed: MissedNone}))
 			require.NoError(t, p.Put(t.Context(), p.get(name)))
 			got := p.get(name)
 			assert.Equal(t, when.String(), got.When.String())
-			assert.Equal(t, "main", got.Queue)
+			assert.Equal(t, "main", got.Destination)
 			assert.Equal(t, MissedNone, got.Missed)
 			want, err := template()
 			require.NoError(t, err)
@@ -96,7 +96,7 @@ func TestStoreGet_ReturnsWhatPutAccepts(t *testing.T) {
 		require.NoError(t, p.Put(t.Context(), Stored{Name: "new", When: Every(time.Hour), Job: empty, Paused: true}))
 		assert.True(t, p.get("new").Paused)
 		assert.Zero(t, p.get("new").Next)
-		assert.Equal(t, "other", p.get("new").Queue)
+		assert.Equal(t, "other", p.get("new").Destination)
 	})
 }
 

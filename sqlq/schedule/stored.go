@@ -25,8 +25,15 @@ type Stored struct {
 	Name string
 	// When defines the instants. It must be a result of [Cron] or [Every], and cannot use the zone Local.
 	When When
+	// Start and End bound the instants, and are inclusive. Zero means no bound. [Every] counts from Start. A
+	// start in the past causes no backlog. A schedule stays after its end, and a Put can extend it.
+	Start, End time.Time
+	// Spread moves every instant later by one offset, which is less than Spread and follows from Name. Set it
+	// to the interval to even out many schedules. Start and End apply before the offset. Next and [InstantOf]
+	// include it.
+	Spread time.Duration
 	// Queue is the job's queue in the store's table, or its destination in the outbox. The default is the
-	// job's own destination, or else the queue of Store.To.
+	// job's own destination, or else the queue of Store.To. Get returns Queue as it was put.
 	Queue string
 	// Job is the result of a job type's Template method. Put calls it once, and stores up to 64 KiB. Give the
 	// job a unique key to skip instants while the previous job is waiting or running.
@@ -36,11 +43,16 @@ type Stored struct {
 	Job func() (settle.Message, error)
 	// Missed selects what happens to instants that were missed. The default is MissedLast.
 	Missed Missed
-	// Paused reports that no instants are enqueued. Put uses it only for a new schedule.
+	// Paused reports that no instants are enqueued. Put and Sync pause the schedule if it is true, but
+	// only [Store.Resume] ends a pause.
 	Paused bool
 
 	// Put ignores the remaining fields.
 
+	// Destination is the queue that receives the jobs. It is empty if that is the default of the worker's target.
+	Destination string
+	// Ended reports that End leaves no further instant.
+	Ended bool
 	// Last is the instant of the latest job that was enqueued, or zero. For [Store.RunNow], it is the time of
 	// that call.
 	Last time.Time
@@ -57,7 +69,7 @@ type Stored struct {
 	// Blocked reports that instants are skipped because the unique key is taken: by a job that waits, fails
 	// or is unknown, or repeatedly by jobs that the schedule has not enqueued.
 	Blocked bool
-	// Next is the first instant that is still to be enqueued. It is zero while the schedule is paused.
+	// Next is the first instant that is still to be enqueued. It is zero if the schedule is paused or has ended.
 	Next time.Time
 	// RunRequested reports that the job of [Store.RunNow] is still to be enqueued.
 	RunRequested bool
@@ -80,7 +92,18 @@ type storedDefinition struct {
 	missed  int64
 	body    string
 	options string // the JSON of storedOptions
+
+	queueOrigin int64
+	start, end  stamp // empty for none
+	spread      time.Duration
 }
+
+// The values of queueOrigin.
+const (
+	queueUnknown = iota // an older release has put the row
+	queueNamed          // by Stored.Queue
+	queueImplied        // by the job or the store
+)
 
 // storedOptions are the parts of a job other than its body. Durations are nanoseconds.
 type storedOptions struct {
@@ -94,41 +117,78 @@ type storedOptions struct {
 	UniqueScope settle.UniqueScope `json:"unique_scope,omitempty"`
 }
 
-// define validates the schedule, and returns its columns. to may be nil.
+// Validate returns a [*FieldError] if [Store.Put] would reject s as a new schedule. It needs no database, and
+// so does not know that an outbox rejects UniqueWhileWaiting. It calls Job.
+func (s Stored) Validate() error {
+	def, err := s.define(nil)
+	if err != nil {
+		return err
+	}
+	return (&storedRow{name: s.Name}).put(def, storedWhens{}.get(def.times), time.Now())
+}
+
+// define validates the schedule, and returns its columns. to may be nil. Any error is a [*FieldError].
 func (s *Stored) define(to Target) (def storedDefinition, err error) {
 	switch {
 	case s.Name == "" || !isStoredName(s.Name):
-		return def, fmt.Errorf("invalid Name; use 1 to %d bytes of UTF-8 without control characters", maxName)
+		return def, invalidName("Name", s.Name)
 	case !isMissed(int64(s.Missed)):
-		return def, fmt.Errorf("Missed has the unknown value %d; use MissedLast, MissedAll or MissedNone", s.Missed)
+		return def, invalidField("Missed", fmt.Sprintf("unknown value %d", s.Missed), "use MissedLast, MissedAll or MissedNone")
 	case s.Job == nil:
-		return def, errors.New("the field Job is nil; set it to the result of a job type's Template method")
+		return def, invalidField("Job", "it is nil", "set it to the result of a job type's Template method")
 	}
+	def.missed = int64(s.Missed)
 	if def.times, err = storedTimesOf(s.When); err != nil {
 		return def, err
 	}
-	m, err := s.Job()
-	if err != nil {
+	if err := s.defineBounds(&def); err != nil {
 		return def, err
 	}
-	if def.options, err = encodeStoredOptions(&m); err != nil {
-		return def, err
-	}
-	if size := len(m.Body) + len(def.options); size > maxStoredJob {
-		return def, fmt.Errorf("the job has %d bytes, but the limit is %d; store the data elsewhere, and pass its id", size, maxStoredJob)
-	}
-	def.body = string(m.Body)
-	def.missed = int64(s.Missed)
-	def.queue = cmp.Or(s.Queue, m.To)
-	if queue, ok := to.(interface{ Table() sqlq.Table }); ok {
-		def.queue = cmp.Or(def.queue, queue.Table().GroupValue)
-	} else if to != nil && m.Unique.Scope == settle.UniqueWhileWaiting {
-		return def, errors.New("an outbox does not support UniqueWhileWaiting; use Unique")
+	if err := s.defineJob(&def, to); err != nil {
+		return def, &FieldError{Field: "Job", Reason: err.Error(), Err: err}
 	}
 	if !isStoredName(def.queue) {
-		return def, fmt.Errorf("invalid Queue %.40q; use at most %d bytes of UTF-8 without control characters", def.queue, maxName)
+		return def, invalidName("Queue", def.queue)
 	}
 	return def, nil
+}
+
+// defineJob sets the columns of the job and its queue.
+func (s *Stored) defineJob(def *storedDefinition, to Target) error {
+	m, err := s.Job()
+	if err != nil {
+		return err
+	}
+	if def.options, err = encodeStoredOptions(&m); err != nil {
+		return err
+	}
+	if size := len(m.Body) + len(def.options); size > maxStoredJob {
+		return fmt.Errorf("the job has %d bytes, but the limit is %d; store the data elsewhere, and pass its id", size, maxStoredJob)
+	}
+	def.body = string(m.Body)
+	def.queue, def.queueOrigin = s.Queue, queueNamed
+	if s.Queue == "" {
+		def.queue, def.queueOrigin = cmp.Or(m.To, defaultQueue(to)), queueImplied
+	}
+	if _, onTable := to.(tableTarget); to != nil && !onTable && m.Unique.Scope == settle.UniqueWhileWaiting {
+		return errors.New("an outbox does not support UniqueWhileWaiting; use Unique")
+	}
+	return nil
+}
+
+// tableTarget is a queue of a queue table.
+type tableTarget interface{ Table() sqlq.Table }
+
+// defaultQueue returns the queue of to, or "" if it has none.
+func defaultQueue(to Target) string {
+	if queue, ok := to.(tableTarget); ok {
+		return queue.Table().GroupValue
+	}
+	return ""
+}
+
+func invalidName(field, name string) error {
+	return invalidField(field, fmt.Sprintf("%.40q cannot be stored", name), fmt.Sprintf("use 1 to %d bytes of UTF-8 without control characters", maxName))
 }
 
 func isStoredName(name string) bool {
@@ -151,7 +211,7 @@ func encodeStoredOptions(m *settle.Message) (string, error) {
 	}
 	headers, err := schema.EncodeHeaders(m)
 	if err := cmp.Or(err, lifetime.Check(m), schema.CheckUnique(m)); err != nil {
-		return "", fmt.Errorf("invalid job: %w", err)
+		return "", err
 	}
 	object, _ := headers.(string) // nil without headers
 	text, err := json.Marshal(storedOptions{
@@ -178,4 +238,20 @@ func (def storedDefinition) job() (settle.Message, error) {
 	}
 	schema.Unpack(&m)
 	return m, nil
+}
+
+// routedJob is like job, but names the queue.
+func (def storedDefinition) routedJob() (settle.Message, error) {
+	m, err := def.job()
+	m.To = def.queue
+	return m, err
+}
+
+// hold returns the duration of the job's UniqueFor, or zero.
+func (def storedDefinition) hold() time.Duration {
+	var o storedOptions
+	if json.Unmarshal([]byte(def.options), &o) != nil {
+		return 0
+	}
+	return o.UniqueFor
 }

@@ -59,15 +59,23 @@ type storedWhens map[storedTimes]cachedWhen
 
 func (c storedWhens) get(times storedTimes) cachedWhen {
 	if _, ok := c[times]; !ok {
-		c[times] = cachedWhen{times.parse(), make(map[time.Time]time.Time)}
+		c[times] = cachedWhen{times.parse(), make(map[time.Time]time.Time), new(gap)}
 	}
 	return c[times]
 }
 
-// cachedWhen remembers the results of Next.
+// cachedWhen remembers the results of Next and shortestGap.
 type cachedWhen struct {
 	When
-	next map[time.Time]time.Time
+	next     map[time.Time]time.Time
+	shortest *gap
+}
+
+func (c cachedWhen) shortestGap(now time.Time) gap {
+	if c.shortest.length() == 0 {
+		*c.shortest = shortestGap(c.When, now)
+	}
+	return *c.shortest
 }
 
 func (c cachedWhen) Next(after time.Time) time.Time {

@@ -13,7 +13,7 @@ type FieldError struct {
 	Field  string // the name of the field, such as "When"
 	Reason string // what is wrong
 	Fix    string // how to correct it; empty if Reason includes that
-	Err    error  // the error of the function Stored.Job, or nil
+	Err    error  // the underlying error, or nil
 }
 
 func (e *FieldError) Error() string {
