@@ -248,15 +248,14 @@ func (c *stallCheck) lastInDeadTable(ctx context.Context, b *idleBatch) (time.Ti
 // running it. That job may add the next stage to the open parent. It is found by its due time.
 func (c *stallCheck) awaitsStage(ctx context.Context, child *Status, stored string) (bool, error) {
 	l := c.layout
-	d, readsHeaders := c.db.Dialect.(schema.HeaderReader)
 	jobs, err := completionsFor(stored, child.State)
-	if err != nil || !readsHeaders || !l.Has(schema.RoleRetryAfter) || !l.Has(schema.RoleHeaders) {
+	if err != nil || !l.Has(schema.RoleRetryAfter) || !l.Has(schema.RoleHeaders) {
 		return false, err
 	}
 	due := l.Column(schema.RoleRetryAfter)
 	where := fmt.Sprintf("%s AND %s BETWEEN %s AND %s AND %s LIKE :status", l.Mine("t"),
 		c.column(schema.RoleRetryAfter), c.db.Dialect.Later(due, ":from"), c.db.Dialect.Later(due, ":to"),
-		d.Header(l.Column(schema.RoleHeaders), c.column(schema.RoleHeaders), header))
+		c.db.Dialect.Header(l.Column(schema.RoleHeaders), c.column(schema.RoleHeaders), header))
 	if l.Has(schema.RolePriority) {
 		where += fmt.Sprintf(" AND %s = %s", c.column(schema.RolePriority), l.In(schema.RolePriority, ":level"))
 	}

@@ -30,7 +30,7 @@ func (f *fixture) runDue() {
 
 // age moves all stored times back by an hour, except for leases and attempts.
 func (f *fixture) age() {
-	d := f.db.Dialect.(schema.TimeShifter)
+	d := f.db.Dialect
 	f.sql(fmt.Sprintf("UPDATE jobs SET retry_after = %s, created_at = %s, processed_at = %s",
 		d.AddHours("retry_after", -1), d.AddHours("created_at", -1), d.AddHours("processed_at", -1)))
 	f.sql("UPDATE jobs_batches SET created_at = created_at - 3600000000, finished_at = finished_at - 3600000000")

@@ -3,8 +3,6 @@ package engine
 import (
 	"context"
 	"database/sql"
-	"errors"
-	"fmt"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -39,10 +37,7 @@ type returning struct {
 }
 
 func newReturning(l *schema.Layout) (all *returning, err error) {
-	d, ok := schema.DialectOf(l).(schema.IDReturner)
-	if !ok {
-		return nil, settle.Permanent(fmt.Errorf("%s cannot return row ids; use Publish: %w", schema.DialectOf(l).Name(), errors.ErrUnsupported))
-	}
+	d := schema.DialectOf(l)
 	all = &returning{}
 	for i, withID := range []bool{false, true} {
 		for j, expires := range []bool{false, true} {
@@ -66,8 +61,7 @@ type wantedIDs struct {
 // hidesIDs reports whether the database generates ids that it cannot report.
 func hidesIDs(l *schema.Layout) bool {
 	c := l.Column(schema.RoleID)
-	d, ok := schema.DialectOf(l).(schema.IDReturner)
-	return ok && !c.ReadOnly && c.Kind != KindInteger && !d.ReturnsID(c)
+	return !c.ReadOnly && c.Kind != KindInteger && !schema.DialectOf(l).ReturnsID(c)
 }
 
 // identifyRow gives a row an id if the database would hide it.

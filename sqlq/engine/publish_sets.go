@@ -93,7 +93,7 @@ func (in *inserts) setFor(s shape) *setInsert {
 	if s.replies {
 		set.Set = schema.DialectOf(l).(schema.ReplyInserter).CompileReplySet(l, row)
 	} else {
-		set.Set = schema.DialectOf(l).(schema.SetDialect).CompileSet(l, row, form)
+		set.Set = schema.DialectOf(l).CompileSet(l, row, form)
 	}
 	set.getters = set.Getters()
 	if spacesRows(l) && !slices.Contains(set.Names, "now") { // :now is each row's own

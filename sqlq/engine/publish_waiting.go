@@ -23,7 +23,7 @@ import (
 // works with consumers of every release. A replacement also marks the running row as superseded; see
 // [schema.PredecessorKey].
 
-// waitingInserts holds the statements of [schema.WaitingInserter].
+// waitingInserts holds the statements of [schema.Dialect.OnceWaiting].
 type waitingInserts struct {
 	statements  [2][2][]*schema.Statement // indexed by explicit ID and by Unique.Replace
 	look        []*schema.Statement       // see [Queue.skipDuplicate]; nil for a database with one writer
@@ -33,21 +33,18 @@ type waitingInserts struct {
 // mayClearSteps reports whether a replacement can set the Steps column to NULL. A publisher with grants
 // on single columns may lack that privilege. It then supersedes a row with steps instead.
 func mayClearSteps(ctx context.Context, db Execer, l *schema.Layout) (bool, error) {
-	d, ok := schema.DialectOf(l).(schema.ColumnInspector)
-	if !ok || !l.Has(schema.RoleSteps) {
+	if !l.Has(schema.RoleSteps) {
 		return false, nil
 	}
-	restricts, err := d.RestrictsUpdate(ctx, db, l, l.ColumnName(schema.RoleSteps))
+	restricts, err := schema.DialectOf(l).RestrictsUpdate(ctx, db, l, l.ColumnName(schema.RoleSteps))
 	return !restricts, err
 }
 
 // newWaitingInserts compiles the statements for a table with a Unique column.
 func newWaitingInserts(l *schema.Layout, clearsSteps bool) (all waitingInserts, err error) {
-	d, ok := schema.DialectOf(l).(schema.WaitingInserter)
+	d := schema.DialectOf(l)
 	_, advisory := l.Form.(sqlq.AdvisoryLock)
 	switch {
-	case !ok:
-		all.unsupported = fmt.Errorf("%s does not support it; use the default scope", schema.DialectOf(l).Name())
 	case l.Locked():
 		all.unsupported = errors.New("with the RowLock form a running message cannot give up its key; set Table.Form to Lease or AdvisoryLock")
 	case advisory && !l.Has(schema.RoleAttempt):

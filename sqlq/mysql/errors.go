@@ -196,7 +196,7 @@ var rowErrors = []uint16{
 	erCheckViolated, erMariaCheck,
 }
 
-// AboutRow implements [schema.RowErrors].
+// AboutRow implements [schema.Dialect].
 func (dialect) AboutRow(err error) bool {
 	var e *mysqldriver.MySQLError
 	if !errors.As(err, &e) {

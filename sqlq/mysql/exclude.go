@@ -7,9 +7,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-var _ schema.Excluder = dialect{}
-
-// ScanWindow implements schema.Excluder.
+// ScanWindow implements schema.Dialect.
 func (dialect) ScanWindow(l *schema.Layout, w schema.Window, columns string) string {
 	start := ""
 	by := claimOrder(l, "t")
@@ -25,7 +23,7 @@ func (dialect) ScanWindow(l *schema.Layout, w schema.Window, columns string) str
 	return fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT :limit", columns, byClaimIndex(l), where(w.Where(l), start), by)
 }
 
-// ClaimListed implements schema.Excluder.
+// ClaimListed implements schema.Dialect.
 func (d dialect) ClaimListed(l *schema.Layout) string {
 	listed := where(d.Among(l, "t."+l.Q(schema.RoleID)), l.Mine("t"), due(l, "t"), unleased(l, "t"))
 	return fmt.Sprintf("SELECT %s FROM %s WHERE %s%s", strings.Join(claimedFields(l), ", "), byID(l), listed, skipLocked)

@@ -13,9 +13,7 @@ import (
 
 // This file inserts many rows with one INSERT ... VALUES statement.
 
-var _ schema.SetDialect = dialect{}
-
-// SetRules implements schema.SetDialect. Only InnoDB is known to undo a whole statement that fails,
+// SetRules implements schema.Dialect. Only InnoDB is known to undo a whole statement that fails,
 // and to give its rows consecutive ids. A BEFORE INSERT trigger could change those ids, and they are
 // irregular if auto_increment_offset exceeds auto_increment_increment.
 //
@@ -61,7 +59,7 @@ func mayConflict(l *schema.Layout, x foundIndex) bool {
 	})
 }
 
-// CompileSet implements schema.SetDialect.
+// CompileSet implements schema.Dialect.
 func (dialect) CompileSet(_ *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	tuple, names := schema.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
 	pieces := parseTemplate(tuple).pieces

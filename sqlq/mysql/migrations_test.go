@@ -9,11 +9,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-var (
-	_ schema.ResumableDDL = dialect{}
-	_ schema.ColumnMarker = dialect{}
-	_ schema.TableGuard   = dialect{}
-)
+var _ schema.ColumnMarker = dialect{}
 
 func TestMigrations(t *testing.T) {
 	services.Extended(t)

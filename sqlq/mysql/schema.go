@@ -398,7 +398,7 @@ func matchingIndex(all []foundIndex, t *schema.Table, i *schema.Index) string {
 	return ""
 }
 
-// TablesQuery implements schema.TableLister.
+// TablesQuery implements schema.Dialect.
 func (dialect) TablesQuery() string {
 	return `SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(NULLIF(?, ''), DATABASE())`
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file implements schema.Searcher.
+// This file narrows a search for jobs in SQL.
 
 // MayEqual compares in the column's collation. The server rejects a value that the column's character
 // set lacks, so the set must be one that Misfit checks.
@@ -44,7 +44,7 @@ func (dialect) SearchedPayload(c schema.Column, ref string) string {
 	return "CAST(CONVERT(" + ref + " USING utf8mb4) AS BINARY)"
 }
 
-// Contains implements schema.Searcher.
+// Contains implements schema.Dialect.
 func (dialect) Contains(text, param string) string {
 	return fmt.Sprintf("LOCATE(CAST(%s AS BINARY), %s) > 0", param, text)
 }

@@ -25,8 +25,7 @@ type sets struct {
 
 // readSets returns the set statements, or nil if the tables need a statement per message.
 func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record, side *schema.Insertion) (*sets, error) {
-	d, ok := b.db.Dialect.(schema.SetDialect)
-	if !ok || t.autoID { // a row of the side table needs the id of its record
+	if t.autoID { // a row of the side table needs the id of its record
 		return nil, nil
 	}
 	rules, err := database.ReadSetRules(ctx, b.db, ex, t.records)
@@ -45,7 +44,7 @@ func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record,
 	if rules.Guard != "" { // both statements insert, or neither does
 		form.Guard = rules.Guard + " AND " + other.Guard
 	}
-	return &sets{rules: rules, records: d.CompileSet(t.records, record, form), side: d.CompileSet(t.side, side, form)}, nil
+	return &sets{rules: rules, records: b.db.Dialect.CompileSet(t.records, record, form), side: b.db.Dialect.CompileSet(t.side, side, form)}, nil
 }
 
 // accepts reports whether the statements can record the messages.

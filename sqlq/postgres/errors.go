@@ -167,7 +167,7 @@ func (dialect) Answer(err error) (schema.Answer, string) {
 	return a, reason
 }
 
-// AboutRow implements [schema.RowErrors].
+// AboutRow implements [schema.Dialect].
 func (dialect) AboutRow(err error) bool {
 	e := serverError(err)
 	if e == nil || hasCode(err, codeSequenceLimit) {

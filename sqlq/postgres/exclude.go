@@ -6,9 +6,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-var _ schema.Excluder = dialect{}
-
-// ScanWindow implements schema.Excluder.
+// ScanWindow implements schema.Dialect.
 func (dialect) ScanWindow(l *schema.Layout, w schema.Window, columns string) string {
 	id := "t." + l.Q(schema.RoleID)
 	floorID := l.In(schema.RoleID, ":floor_id")
@@ -26,7 +24,7 @@ func (dialect) ScanWindow(l *schema.Layout, w schema.Window, columns string) str
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT %s", columns, l.Ref(), where(w.Where(l), start), by, limitOf(":limit"))
 }
 
-// ClaimListed implements schema.Excluder.
+// ClaimListed implements schema.Dialect.
 func (d dialect) ClaimListed(l *schema.Layout) string {
 	id := "t." + l.Q(schema.RoleID)
 	listed := where(d.Among(l, id), unindexed(l.Mine("t"), due(l, "t"), unleased(l, "t")))

@@ -1,4 +1,4 @@
 package postgres
 
-// SkipsInGroupBy implements schema.GroupSkipper.
+// SkipsInGroupBy implements schema.Dialect.
 func (dialect) SkipsInGroupBy() bool { return false }

@@ -18,9 +18,7 @@ import (
 
 // This file inserts many rows with one statement, which takes one array per parameter.
 
-var _ schema.SetDialect = dialect{}
-
-// SetRules implements schema.SetDialect.
+// SetRules implements schema.Dialect.
 func (d dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout) (schema.SetRules, error) {
 	rules := schema.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
 	// A set finds repeated keys by comparing their bytes, so the collation must do the same.
@@ -71,7 +69,7 @@ func (d dialect) LaterThanStatement(c schema.Column, micros string) string {
 	return strings.Replace(d.Later(c, micros), now, "(SELECT clock_timestamp())", 1)
 }
 
-// CompileSet implements schema.SetDialect.
+// CompileSet implements schema.Dialect.
 func (dialect) CompileSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	if form.Keyed {
 		return compileKeyedSet(l, row, form)

@@ -13,10 +13,8 @@ import (
 )
 
 var (
-	_ schema.ResumableDDL  = dialect{}
 	_ schema.ColumnMarker  = dialect{}
 	_ schema.IndexRepairer = dialect{}
-	_ schema.TableGuard    = dialect{}
 	_ schema.IndexGuard    = dialect{}
 )
 

@@ -244,7 +244,7 @@ func (d dialect) Found(ctx context.Context, db driver.Execer, schemaName, table 
 	return all, nil
 }
 
-// TablesQuery implements schema.TableLister.
+// TablesQuery implements schema.Dialect.
 func (dialect) TablesQuery() string {
 	return `SELECT t.relname::text FROM pg_class AS t WHERE t.relkind IN ('r', 'p') AND CASE $1::text WHEN '' THEN pg_table_is_visible(t.oid)
 		ELSE t.relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1::text) END`

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file implements schema.Searcher.
+// This file narrows a search for jobs in SQL.
 
 // MayEqual compares in the column's type. The server rejects a parameter that its encoding lacks, so the
 // encoding must be one that Misfit checks.
@@ -43,7 +43,7 @@ func (d dialect) SearchedPayload(c schema.Column, ref string) string {
 	return "(" + text + `) COLLATE "C"`
 }
 
-// Contains implements schema.Searcher.
+// Contains implements schema.Dialect.
 func (dialect) Contains(text, param string) string {
 	return fmt.Sprintf("strpos(%s, %s) > 0", text, cast(param, "text"))
 }

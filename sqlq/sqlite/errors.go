@@ -96,7 +96,7 @@ func (dialect) Answer(err error) (schema.Answer, string) {
 	return schema.Refused, reason
 }
 
-// AboutRow implements [schema.RowErrors]. The generic code is what functions in constraints and
+// AboutRow implements [schema.Dialect]. The generic code is what functions in constraints and
 // triggers fail with, for example on malformed JSON.
 func (dialect) AboutRow(err error) bool {
 	switch code(err) {

@@ -6,9 +6,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-var _ schema.Excluder = dialect{}
-
-// ScanWindow implements schema.Excluder.
+// ScanWindow implements schema.Dialect.
 func (dialect) ScanWindow(l *schema.Layout, w schema.Window, columns string) string {
 	query := func(start string) string {
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT +:limit", columns, l.Ref(), where(start, w.Where(l)), claimOrder(l, "t"))
@@ -25,7 +23,7 @@ func (dialect) ScanWindow(l *schema.Layout, w schema.Window, columns string) str
 	return fmt.Sprintf("SELECT * FROM (%s) UNION ALL SELECT * FROM (%s) LIMIT +:limit", query(at+" = :floor AND "+id), query(at+" > :floor"))
 }
 
-// ClaimListed implements schema.Excluder. IS TRUE keeps the planner from the claim index.
+// ClaimListed implements schema.Dialect. IS TRUE keeps the planner from the claim index.
 func (d dialect) ClaimListed(l *schema.Layout) string {
 	id := "t." + l.Q(schema.RoleID)
 	return claim(l, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s) IS TRUE", id, l.Ref(), d.Among(l, id), where(l.Mine("t"), due(l, "t"), unleased(l, "t"))))

@@ -13,13 +13,11 @@ import (
 
 // This file inserts many rows with one statement.
 
-var _ schema.SetDialect = dialect{}
-
 // setRows keeps a statement below 999 parameters, the lowest limit that builds of SQLite have.
 // Drivers also take quadratic time to bind parameters.
 const setRows = 32
 
-// SetRules implements schema.SetDialect. An integer id without a DEFAULT clause is the rowid.
+// SetRules implements schema.Dialect. An integer id without a DEFAULT clause is the rowid.
 func (dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout) (schema.SetRules, error) {
 	rules := schema.SetRules{Bytes: 1 << 20, Guard: "NOT EXISTS (SELECT 1 " + insertHooks(l) + ")", Shares: true}
 	rows, err := db.Query(ctx, fmt.Sprintf("SELECT %s, %s, EXISTS (SELECT 1 FROM pragma_table_info(?1, nullif(?2, '')) WHERE name = ?3 COLLATE NOCASE AND pk = 1 AND dflt_value IS NULL)",
@@ -46,7 +44,7 @@ func (dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout)
 	return rules, err
 }
 
-// CompileSet implements schema.SetDialect.
+// CompileSet implements schema.Dialect.
 func (dialect) CompileSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	tuple, names := schema.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
 	head := row.Head() + " SELECT * FROM (VALUES " + tuple

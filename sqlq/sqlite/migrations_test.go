@@ -6,10 +6,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
-
-var _ schema.ResumableDDL = dialect{}
 
 func freshDatabase(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }
 

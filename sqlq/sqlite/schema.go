@@ -184,7 +184,7 @@ func (dialect) uniqueColumns(ctx context.Context, db driver.Execer, schema any, 
 	return all, rows.Close()
 }
 
-// TablesQuery implements schema.TableLister.
+// TablesQuery implements schema.Dialect.
 func (dialect) TablesQuery() string {
 	return `SELECT name FROM pragma_table_list WHERE schema = COALESCE(NULLIF(?1, ''), 'main')`
 }

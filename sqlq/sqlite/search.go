@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file implements schema.Searcher.
+// This file narrows a search for jobs in SQL.
 
 // MayEqual lists each storage class that is read as the value. It excludes other declared types, such as
 // DATE, because drivers convert their values.
@@ -35,7 +35,7 @@ func (dialect) SearchedPayload(_ schema.Column, ref string) string {
 	return "CASE WHEN octet_length('a') = 1 THEN " + ref + " END"
 }
 
-// Contains implements schema.Searcher.
+// Contains implements schema.Dialect.
 func (dialect) Contains(text, param string) string {
 	return fmt.Sprintf("instr(%s, %s) > 0", text, param)
 }

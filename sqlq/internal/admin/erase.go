@@ -249,13 +249,13 @@ func (e *erasure) inGroups() (string, schema.Args) {
 		return "", s.args
 	}
 	condition := s.inGroups(e.groups...)
-	if d, ok := s.d.(schema.HeaderReader); ok && e.byOrigin && e.l.Has(schema.RoleHeaders) {
+	if e.byOrigin && e.l.Has(schema.RoleHeaders) {
 		isDead := s.flat.Mine("t")
 		if e.l.Has(schema.RoleFinalState) {
 			isDead = fmt.Sprintf("%s = '%s'", s.column(schema.RoleFinalState), sqlq.FinalDead)
 		}
 		s.args["origin"] = e.q.table.GroupValue
-		origin := d.Header(e.l.Column(schema.RoleHeaders), s.column(schema.RoleHeaders), schema.OriginHeader)
+		origin := s.d.Header(e.l.Column(schema.RoleHeaders), s.column(schema.RoleHeaders), schema.OriginHeader)
 		condition = fmt.Sprintf("(%s OR %s AND %s = :origin)", condition, isDead, origin)
 	}
 	return condition, s.args

@@ -38,13 +38,9 @@ type exactPlan struct {
 // planExact sets s.exact.
 func (s *jobSearch) planExact(ctx context.Context) error {
 	s.exact = &exactPlan{args: make(schema.Args)}
-	d, ok := s.q.db.Dialect.(schema.Searcher)
-	if !ok {
-		return nil
-	}
 	f := &s.filter
-	byKey := s.mayEqual(d, schema.RoleKey, f.Key)
-	byUnique := s.mayEqual(d, schema.RoleUnique, f.Key)
+	byKey := s.mayEqual(schema.RoleKey, f.Key)
+	byUnique := s.mayEqual(schema.RoleUnique, f.Key)
 	var key string
 	switch {
 	case byKey != "" && byUnique != "":
@@ -54,13 +50,13 @@ func (s *jobSearch) planExact(ctx context.Context) error {
 	case !s.l.Has(schema.RoleKey):
 		key = byUnique
 	}
-	s.exact.condition = allOf(key, s.mayHaveFailed(), s.mayEqual(d, schema.RoleFinalState, string(f.Final)),
-		s.mayHaveHeader(d, settle.HeaderType, f.Type), s.mayHaveHeader(d, sqlq.MessageIDHeader, f.ID),
-		s.mayHaveHeader(d, headers.StoredSchedule, f.StoredSchedule), s.mayHaveArgument(d))
+	s.exact.condition = allOf(key, s.mayHaveFailed(), s.mayEqual(schema.RoleFinalState, string(f.Final)),
+		s.mayHaveHeader(settle.HeaderType, f.Type), s.mayHaveHeader(sqlq.MessageIDHeader, f.ID),
+		s.mayHaveHeader(headers.StoredSchedule, f.StoredSchedule), s.mayHaveArgument())
 	if key == "" {
 		return nil
 	}
-	return s.lookUpKey(ctx, d, byKey, byUnique)
+	return s.lookUpKey(ctx, byKey, byUnique)
 }
 
 // narrowing returns the condition that the candidates of a stream meet, or "".
@@ -83,35 +79,35 @@ func (p *exactPlan) bind(value string) (param string) {
 
 // mayEqual returns a condition for the rows whose column is read as value, or "" if there is none. A value
 // that does not fit the column would make some databases fail.
-func (s *jobSearch) mayEqual(d schema.Searcher, r schema.Role, value string) string {
+func (s *jobSearch) mayEqual(r schema.Role, value string) string {
 	if value == "" || !s.l.Has(r) || s.l.Misfit(r, value) != nil {
 		return ""
 	}
-	return d.MayEqual(s.l.Column(r), "t."+s.l.Q(r), s.exact.bind(value), value)
+	return s.q.db.Dialect.MayEqual(s.l.Column(r), "t."+s.l.Q(r), s.exact.bind(value), value)
 }
 
 // mayHaveHeader is like mayEqual for a header.
-func (s *jobSearch) mayHaveHeader(d schema.Searcher, name, value string) string {
+func (s *jobSearch) mayHaveHeader(name, value string) string {
 	const r = schema.RoleHeaders
 	if value == "" || !s.l.Has(r) || !keylookup.NeedsNoEscape(value) {
 		return ""
 	}
-	return d.MayHaveHeader(s.l.Column(r), "t."+s.l.Q(r), name, s.exact.bind(value))
+	return s.q.db.Dialect.MayHaveHeader(s.l.Column(r), "t."+s.l.Q(r), name, s.exact.bind(value))
 }
 
 // mayHaveArgument is like mayEqual for the argument. It looks only for the value, so that the search also
 // sees the bodies that have it at another path.
-func (s *jobSearch) mayHaveArgument(d schema.Searcher) string {
+func (s *jobSearch) mayHaveArgument() string {
 	const r = schema.RolePayload
 	if !s.l.Has(r) {
 		return ""
 	}
-	body := d.SearchedPayload(s.l.Column(r), "t."+s.l.Q(r))
+	body := s.q.db.Dialect.SearchedPayload(s.l.Column(r), "t."+s.l.Q(r))
 	condition := s.argument.Condition(func(needle string, withoutDots bool) string {
 		if withoutDots {
-			return d.Contains("replace("+body+", '.', '')", s.exact.bind(needle))
+			return s.q.db.Dialect.Contains("replace("+body+", '.', '')", s.exact.bind(needle))
 		}
-		return d.Contains(body, s.exact.bind(needle))
+		return s.q.db.Dialect.Contains(body, s.exact.bind(needle))
 	})
 	if condition == "" {
 		return ""
@@ -121,17 +117,17 @@ func (s *jobSearch) mayHaveArgument(d schema.Searcher) string {
 }
 
 // lookUpKey lists the candidates for the key, if indexes serve both conditions. Either may be empty.
-func (s *jobSearch) lookUpKey(ctx context.Context, d schema.Searcher, byKey, byUnique string) error {
+func (s *jobSearch) lookUpKey(ctx context.Context, byKey, byUnique string) error {
 	grouped := *s.l
 	grouped.Group = s.q.table.Group // a search of all queues omits it
-	found, err := d.KeyLookups(ctx, s.q.reader(), &grouped)
+	found, err := s.q.db.Dialect.KeyLookups(ctx, s.q.reader(), &grouped)
 	switch {
 	case err != nil:
 		return fmt.Errorf("reading the table's indexes: %w", err)
 	case byUnique != "" && found.ByUnique == "":
 		return nil
 	case byKey != "" && found.ByKey == "":
-		s.exact.missingIndex = d.CreateKeyLookup(s.l)
+		s.exact.missingIndex = s.q.db.Dialect.CreateKeyLookup(s.l)
 		return nil
 	}
 	if byKey != "" {

@@ -60,12 +60,8 @@ func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue
 	}
 	c := l.Column(schema.RoleID)
 	isHeader := l.Has(schema.RoleHeaders) && (!q.db.Dialect.TakesID(c) || c.ReadOnly) && schema.InvalidText(id) == ""
-	switch d, readsHeaders := q.db.Dialect.(schema.HeaderReader); {
-	case err != nil || !isHeader:
-	case readsHeaders:
-		err = find(driver.Step{}, d.Header(l.Column(schema.RoleHeaders), "t."+l.Q(schema.RoleHeaders), sqlq.MessageIDHeader)+" = :id", schema.Args{"id": id})
-	default:
-		err = errors.ErrUnsupported
+	if err == nil && isHeader {
+		err = find(driver.Step{}, q.db.Dialect.Header(l.Column(schema.RoleHeaders), "t."+l.Q(schema.RoleHeaders), sqlq.MessageIDHeader)+" = :id", schema.Args{"id": id})
 	}
 	slices.Sort(groups)
 	groups = slices.DeleteFunc(slices.Compact(groups), func(group string) bool {

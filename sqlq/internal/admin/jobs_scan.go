@@ -180,10 +180,7 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 	if state == sqlq.JobCompleted {
 		processed := sortKey{role: schema.RoleProcessedAt, descending: true, to: "t." + l.Q(schema.RoleProcessedAt) + " IS NOT NULL"}
 		where := j.inGroup() + " AND t." + l.Q(schema.RoleID) + " IS NOT NULL"
-		s := &stream{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: schema.RoleID, descending: true}}}
-		if searcher, ok := d.(schema.Searcher); ok {
-			s.table = searcher.WalkedCompleted(l)
-		}
+		s := &stream{table: d.WalkedCompleted(l), where: where, keys: []sortKey{processed, {role: schema.RoleID, descending: true}}}
 		if heap, ok := d.(schema.HeapDialect); ok && heap.IndexesOmitID() {
 			s.keys = s.keys[:1]
 			s.byOffset = true

@@ -60,15 +60,11 @@ func (s *tableSQL) inGroups(groups ...string) string {
 func (s *tableSQL) listGroups(size int) string {
 	l := s.grouped
 	group := l.Q(schema.RoleGroup)
-	skipper, ok := s.d.(schema.GroupSkipper)
-	isLarge := "NULL"
-	if ok {
-		rows := fmt.Sprintf("SELECT 1 FROM %s WHERE t.%s = g.%[2]s AND %s", s.d.Walked(l), group, s.flat.Mine("t"))
-		isLarge = fmt.Sprintf("(%s OFFSET %d)", s.d.First(rows, 1), size)
-	}
+	rows := fmt.Sprintf("SELECT 1 FROM %s WHERE t.%s = g.%[2]s AND %s", s.d.Walked(l), group, s.flat.Mine("t"))
+	isLarge := fmt.Sprintf("(%s OFFSET %d)", s.d.First(rows, 1), size)
 	with := ""
 	groups := fmt.Sprintf("SELECT t.%s FROM %s AS t GROUP BY t.%[1]s", group, l.Ref()) // MariaDB cannot skip in the claim index
-	if ok && !skipper.SkipsInGroupBy() {
+	if !s.d.SkipsInGroupBy() {
 		with, groups = s.recurseGroups()
 	}
 	return fmt.Sprintf("%sSELECT %s, %s FROM (%s) AS g WHERE g.%s IS NOT NULL", with, l.Out(schema.RoleGroup, "g"), isLarge, groups, group)

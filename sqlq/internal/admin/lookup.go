@@ -33,24 +33,24 @@ func (q *Queue) FindByMessageIDIn(ctx context.Context, tx driver.Execer, id stri
 
 func (m *messages) byMessageID(ctx context.Context, ex driver.Execer, id string) ([]sqlq.Info, error) {
 	l := m.l
-	d, readsHeaders := schema.DialectOf(l).(schema.HeaderReader)
+	d := schema.DialectOf(l)
 	switch c := l.Column(schema.RoleID); {
 	case id == "" || schema.InvalidText(id) != "":
 		return nil, nil
-	case schema.DialectOf(l).TakesID(c) && !c.ReadOnly:
+	case d.TakesID(c) && !c.ReadOnly:
 		key, err := m.key(id)
 		if err != nil {
 			return nil, err
 		}
 		return m.read(ctx, ex, m.byID, &schema.Values{ID: key})
-	case !l.Has(schema.RoleHeaders) || !readsHeaders:
+	case !l.Has(schema.RoleHeaders):
 		return nil, schema.ConfigError(m.q.name, "Headers", "the table stores no Message.ID: it has neither a Headers column nor a text ID column", "add a Headers column, or use Get with the row id")
 	}
 	where := d.Header(l.Column(schema.RoleHeaders), "t."+l.Q(schema.RoleHeaders), sqlq.MessageIDHeader) + " = :key"
 	if l.Has(schema.RoleGroup) {
 		where += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
 	}
-	st, err := schema.CompileStatement(schema.DialectOf(l), schema.DialectOf(l).First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s", m.fields, l.Ref(), where, l.Q(schema.RoleID)), listMost))
+	st, err := schema.CompileStatement(d, d.First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s", m.fields, l.Ref(), where, l.Q(schema.RoleID)), listMost))
 	if err != nil {
 		return nil, err
 	}

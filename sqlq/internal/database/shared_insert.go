@@ -88,11 +88,7 @@ func ParallelCommits(db *Database) int {
 
 // ReadSetRules returns the rules for inserts into a table. It logs once if they exclude a fast path.
 func ReadSetRules(ctx context.Context, db *Database, ex driver.Execer, l *schema.Layout) (schema.SetRules, error) {
-	d, ok := db.Dialect.(schema.SetDialect)
-	if !ok {
-		return schema.SetRules{}, nil
-	}
-	rules, err := d.SetRules(ctx, ex, l)
+	rules, err := db.Dialect.SetRules(ctx, ex, l)
 	rules.Shares = rules.Shares && !db.SessionsVary
 	if err != nil || rules.Limit == "" {
 		return rules, err

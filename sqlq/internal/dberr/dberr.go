@@ -119,6 +119,5 @@ func (c Class) InvalidRow() bool {
 	if !c.RejectsRow || c.Uncertain {
 		return false
 	}
-	d, ok := c.dialect.(schema.RowErrors)
-	return !ok || settle.IsRefused(c.err) || d.AboutRow(c.err)
+	return settle.IsRefused(c.err) || c.dialect.AboutRow(c.err)
 }

@@ -43,8 +43,7 @@ func (c Class) mayBeOutage() bool {
 	if c.Uncertain || outage.IsAny(c.err, ErrWaited, ErrForeign, settle.ErrUnconfirmed, schema.ErrSetPartial) {
 		return true
 	}
-	d, ok := c.dialect.(schema.OutageErrors)
-	return !ok || d.MayBeOutage(c.err)
+	return c.dialect.MayBeOutage(c.err)
 }
 
 // isTLSMismatch matches the texts of crypto/tls, crypto/x509, the drivers and PgBouncer.

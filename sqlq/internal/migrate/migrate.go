@@ -32,18 +32,14 @@ type Database struct {
 
 // Run implements the Migrate method of a database.
 func Run(ctx context.Context, db Database, sets []sqlq.Migrations) error {
-	d, ok := db.Dialect.(schema.Migrator)
-	if !ok {
-		return fmt.Errorf("%s: Migrate: %w; apply the migrations with a tool", db.Dialect.Name(), errors.ErrUnsupported)
-	}
-	targets, err := targetsOf(d.Name(), sets)
+	targets, err := targetsOf(db.Dialect.Name(), sets)
 	if err != nil {
 		return err
 	}
 	logger := logs.For(ctx, db.Logger)
 	var tables []*tableMigration
 	for _, target := range targets {
-		m := &tableMigration{db: db, dialect: d, target: target, logger: logger.With("table", target.Table.Name)}
+		m := &tableMigration{db: db, target: target, logger: logger.With("table", target.Table.Name)}
 		if err := m.inspect(ctx); err != nil {
 			return m.explain(ctx, err)
 		}
@@ -100,7 +96,6 @@ var errMigrationLocked = errors.New("another process is migrating the table")
 // tableMigration brings one table up to date.
 type tableMigration struct {
 	db       Database
-	dialect  schema.Migrator
 	target   *schema.Target
 	logger   *slog.Logger
 	outdated bool // the table or one of its columns is missing
@@ -110,7 +105,7 @@ type tableMigration struct {
 // inspect validates the table and sets outdated.
 func (m *tableMigration) inspect(ctx context.Context) error {
 	check := func(ex driver.Execer) error {
-		changes, err := m.target.TableChanges(ctx, m.dialect, ex)
+		changes, err := m.target.TableChanges(ctx, m.db.Dialect, ex)
 		m.outdated = len(changes) > 0
 		return err
 	}
@@ -131,7 +126,7 @@ func (m *tableMigration) run(ctx context.Context) error {
 	}
 	var indexes []schema.IndexBuild
 	err := m.read(ctx, func() (err error) {
-		indexes, err = m.target.MissingIndexes(ctx, m.dialect, m.db.Pool)
+		indexes, err = m.target.MissingIndexes(ctx, m.db.Dialect, m.db.Pool)
 		return err
 	})
 	if err != nil {
@@ -146,13 +141,13 @@ func (m *tableMigration) run(ctx context.Context) error {
 }
 
 // pendingChanges returns the statements that remain to be run.
-type pendingChanges func(context.Context, schema.Migrator, driver.Execer) ([]string, error)
+type pendingChanges func(context.Context, schema.Dialect, driver.Execer) ([]string, error)
 
 // apply takes the migration lock, and runs the statements that are still pending then.
 func (m *tableMigration) apply(ctx context.Context, change string, alone bool, pending pendingChanges) error {
 	logged := false
 	err := m.withLock(ctx, alone, func(ex driver.Execer) error {
-		statements, err := pending(ctx, m.dialect, ex)
+		statements, err := pending(ctx, m.db.Dialect, ex)
 		if err != nil || len(statements) == 0 {
 			return err
 		}
@@ -160,7 +155,7 @@ func (m *tableMigration) apply(ctx context.Context, change string, alone bool, p
 			logged = true
 			m.logger.Info("migrating a table", "change", change)
 		}
-		if d, ok := m.dialect.(schema.VacuumExcluder); ok && !alone {
+		if d, ok := m.db.Dialect.(schema.VacuumExcluder); ok && !alone {
 			if err := d.ExcludeVacuum(ctx, ex, &m.target.Table); err != nil {
 				return err
 			}
@@ -181,7 +176,7 @@ func (m *tableMigration) apply(ctx context.Context, change string, alone bool, p
 // withLock runs work while no other process migrates the table. It polls for the lock, because a
 // statement that waited for it would deadlock with a concurrent index build on PostgreSQL.
 func (m *tableMigration) withLock(ctx context.Context, alone bool, work func(driver.Execer) error) error {
-	server, ok := m.dialect.(schema.ServerMigrator)
+	server, ok := m.db.Dialect.(schema.ServerMigrator)
 	if !ok {
 		return m.retry(ctx, func() error { return m.db.Transact(ctx, work) })
 	}
@@ -232,13 +227,13 @@ func (m *tableMigration) retry(ctx context.Context, attempt func() error) error 
 
 // beingMigrated reports whether err means that another process is changing the table.
 func (m *tableMigration) beingMigrated(err error) bool {
-	catalog, ok := m.dialect.(schema.CatalogErrors)
+	catalog, ok := m.db.Dialect.(schema.CatalogErrors)
 	return errors.Is(err, errMigrationLocked) || ok && catalog.BeingAltered(err)
 }
 
 // blocked reports whether err is a lock timeout, and logs the first one.
 func (m *tableMigration) blocked(err error) bool {
-	if err == nil || !m.dialect.LockTimedOut(err) {
+	if err == nil || !m.db.Dialect.LockTimedOut(err) {
 		return false
 	}
 	if !m.warned {
@@ -254,5 +249,5 @@ func (m *tableMigration) explain(ctx context.Context, err error) error {
 	if stopped := ctx.Err(); stopped != nil && !errors.Is(err, stopped) {
 		err = fmt.Errorf("%w: %w", err, stopped)
 	}
-	return m.dialect.Explain(m.target.Source(), fmt.Errorf("migrating: %w", err))
+	return m.db.Dialect.Explain(m.target.Source(), fmt.Errorf("migrating: %w", err))
 }

@@ -37,12 +37,12 @@ func (m *tableMigration) logIfSlow() (stop func()) {
 // warnOfOtherSchema warns if a table that names no schema was found only later in the search path. It
 // may be another service's, whose jobs this process would run.
 func (m *tableMigration) warnOfOtherSchema(ctx context.Context) error {
-	d, ok := m.dialect.(schema.PathSearcher)
+	d, ok := m.db.Dialect.(schema.PathSearcher)
 	if !ok || m.target.Table.Schema != "" {
 		return nil
 	}
 	return m.read(ctx, func() error {
-		home, err := m.dialect.Home(ctx, m.db.Pool, m.target.Table.Name)
+		home, err := m.db.Dialect.Home(ctx, m.db.Pool, m.target.Table.Name)
 		if err != nil || home == "" {
 			return err
 		}

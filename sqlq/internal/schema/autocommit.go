@@ -21,8 +21,8 @@ type Autocommitter interface {
 	LocksOnlyByID(l *Layout) bool
 }
 
-// ReplyInserter is a [SetDialect] that can take new ids from the server's reply to an INSERT. Without it,
-// ids come from [IDReturner] and [SetForm].IDs.
+// ReplyInserter is for a database that can take new ids from the server's reply to an INSERT. Without it,
+// ids come from [Dialect.RowReturning] and [SetForm].IDs.
 type ReplyInserter interface {
 	// ReadsReplies reports whether ex runs the steps of CompileReplySet, and saves round trips with them.
 	ReadsReplies(ex driver.Execer) bool

@@ -32,14 +32,13 @@ func (l *Layout) isStandard() bool {
 // shifts reports whether the table hides completed rows, and the role's column can hold the shifted
 // times.
 func (l *Layout) shifts(r Role) bool {
-	d, ok := l.d.(TimeShifter)
 	switch {
-	case !ok, !l.Has(RoleProcessedAt), !l.Has(r), !l.isStandard() && !l.Has(RoleFinalState):
+	case !l.Has(RoleProcessedAt), !l.Has(r), !l.isStandard() && !l.Has(RoleFinalState):
 		return false
 	case l.Column(r).Parted: // there may be no partition for that time
 		return false
 	}
-	return d.Epoch(l.Column(r)) != ""
+	return l.d.Epoch(l.Column(r)) != ""
 }
 
 // mayShift is like shifts, but also requires that nothing restricts the column.
@@ -48,15 +47,14 @@ func (l *Layout) mayShift(r Role) bool { return l.shifts(r) && !slices.Contains(
 // ReadRestrictions finds the columns that completion must leave unchanged, because the database may
 // reject their shifted times. Call it before building statements that complete rows.
 func ReadRestrictions(ctx context.Context, ex driver.Execer, l *Layout) error {
-	d, ok := l.d.(ColumnInspector)
-	if !ok || !l.shifts(RoleRetryAfter) {
+	if !l.shifts(RoleRetryAfter) {
 		return nil
 	}
 	for _, r := range []Role{RoleRetryAfter, RoleExpiresAt} {
 		if !l.shifts(r) {
 			continue
 		}
-		restricts, err := d.RestrictsUpdate(ctx, ex, l, l.ColumnName(r))
+		restricts, err := l.d.RestrictsUpdate(ctx, ex, l, l.ColumnName(r))
 		if err != nil {
 			return fmt.Errorf("checking the constraints on column %q: %w", l.ColumnName(r), err)
 		}
@@ -81,7 +79,7 @@ func (l *Layout) hide() []string {
 	if !l.mayShift(RoleRetryAfter) {
 		return nil
 	}
-	d := l.d.(TimeShifter)
+	d := l.d
 	due := l.Q(RoleRetryAfter)
 	from := fmt.Sprintf("CASE WHEN %s > %s THEN %[1]s ELSE %[2]s END", due, d.Epoch(l.Column(RoleRetryAfter)))
 	set := []string{due + " = " + d.AddHours(from, hiddenHours)}
@@ -108,7 +106,7 @@ func ExpiresWithin(l *Layout) string {
 	expires := "t." + l.Q(RoleExpiresAt)
 	column := l.Column(RoleExpiresAt)
 	if l.shifts(RoleExpiresAt) {
-		expires = l.restoredExpiry(expires, "CASE WHEN "+expires+" > "+l.d.(TimeShifter).Epoch(column)+" THEN "+expires+" END")
+		expires = l.restoredExpiry(expires, "CASE WHEN "+expires+" > "+l.d.Epoch(column)+" THEN "+expires+" END")
 	}
 	within := expires + " <= " + l.d.Later(column, ":delay")
 	if l.Has(RoleSteps) {
@@ -119,7 +117,7 @@ func ExpiresWithin(l *Layout) string {
 
 // restoredExpiry returns the original value of an expiry that was moved back, or otherwise if it was not.
 func (l *Layout) restoredExpiry(expires, otherwise string) string {
-	d := l.d.(TimeShifter)
+	d := l.d
 	return fmt.Sprintf("CASE WHEN %s < %s THEN %s ELSE %s END", expires, d.Epoch(l.Column(RoleExpiresAt)), d.AddHours(expires, hiddenHours), otherwise)
 }
 
@@ -153,13 +151,9 @@ func (l *Layout) findProcessedAt(ctx context.Context, ex driver.Execer) (string,
 	if hasState && hasHistory {
 		return c.Name, nil
 	}
-	d, ok := l.d.(ColumnInspector)
-	if !ok {
-		return "", nil
-	}
-	indexed, err := d.HasIndexOn(ctx, ex, l, c.Name, l.RetryAfter, l.ID)
+	indexed, err := l.d.HasIndexOn(ctx, ex, l, c.Name, l.RetryAfter, l.ID)
 	if err == nil && !indexed {
-		indexed, err = d.HasPurgeIndex(ctx, ex, l, c.Name)
+		indexed, err = l.d.HasPurgeIndex(ctx, ex, l, c.Name)
 	}
 	if err != nil || !indexed {
 		return "", err

@@ -26,11 +26,10 @@ type HeaderWriter interface {
 // ReadOriginSupport finds out whether statements may write [OriginHeader]. A column that the database
 // restricts is left alone, so that a dead letter is never rejected because of that header.
 func ReadOriginSupport(ctx context.Context, ex driver.Execer, l *Layout) error {
-	d, inspects := l.d.(ColumnInspector)
-	if _, writes := l.d.(HeaderWriter); !writes || !inspects || !l.Has(RoleHeaders) || l.Misfit(RoleHeaders, fmt.Sprintf("%q", l.GroupValue)) != nil {
+	if _, writes := l.d.(HeaderWriter); !writes || !l.Has(RoleHeaders) || l.Misfit(RoleHeaders, fmt.Sprintf("%q", l.GroupValue)) != nil {
 		return nil
 	}
-	restricts, err := d.RestrictsUpdate(ctx, ex, l, l.Headers)
+	restricts, err := l.d.RestrictsUpdate(ctx, ex, l, l.Headers)
 	if err != nil {
 		return fmt.Errorf("checking the constraints on column %q: %w", l.Headers, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -24,12 +25,19 @@ type Dialect interface {
 	// Later returns an expression for Now plus micros microseconds, rounded up to the precision of
 	// c.
 	Later(c Column, micros string) string
+	// Epoch returns the start of 1970 in the type of c. It returns "" if the column cannot hold the
+	// times from the year 1770 to 2500.
+	Epoch(c Column) string
+	// AddHours returns an expression for a time plus a number of hours, which may be negative.
+	AddHours(time string, hours int) string
 	// Out returns the expression that a claim selects for column c, referenced as ref. An ID is
 	// int64, text or bytes. RetryAfter is microseconds in claim order, with NULL first. Payload and
 	// Headers are bytes, and Key is text.
 	Out(r Role, c Column, ref string) string
 	// In converts a parameter for comparison with, or assignment to, column c.
 	In(r Role, c Column, param string) string
+	// Header returns the text of the named header in the column that ref names, or NULL.
+	Header(c Column, ref, name string) string
 	// NextAttempt returns the value of the Attempt column ref after a claim: one more, at least 2
 	// and at most the column's maximum.
 	NextAttempt(c Column, ref string) string
@@ -66,6 +74,13 @@ type Dialect interface {
 	// ClaimOne returns a statement that counts an attempt on row :id, if it is still due, and
 	// returns its [Layout.Fields].
 	ClaimOne(l *Layout) string
+	// ScanWindow returns a query for the columns of up to :limit rows t of the window, in claim
+	// order. It must use the claim index and lock no rows.
+	ScanWindow(l *Layout, w Window, columns string) string
+	// ClaimListed returns the equivalent of [Claim].Rows for the claimable rows in :among. It must
+	// find them by the primary key.
+	ClaimListed(l *Layout) string
+
 	// Once returns statements that insert a row unless its unique key is taken; see
 	// [Layout.KeyColumns]. They run in one transaction, and the last returns [OnceDone] or another
 	// result. With a hold, the row has no key and is inserted only if the hold is inserted or
@@ -78,9 +93,70 @@ type Dialect interface {
 	Keyless(ctx context.Context, db driver.Execer, l *Layout) (reason string, err error)
 	// Expire returns a statement that deletes up to :limit expired rows of :hold_group.
 	Expire(l *Layout) string
+	// OnceWaiting returns the statements that insert row, which has the key :unique in the group
+	// :group. They lock an existing row with that key. If it does not meet the condition waits, they
+	// set its key to :superseded and insert row. Otherwise they apply the assignments in replace to
+	// it, if there are any. The argument of waits is the prefix for column names, such as "t.". The
+	// assignments refer to the row as t.
+	//
+	// Each statement returns no rows, or a row of two columns: [OnceDone] or another result, and the
+	// row id. The first result that is not NULL counts.
+	OnceWaiting(l *Layout, row *Insertion, waits func(prefix string) string, replace string) []string
+	// SetRules reads which set statements a table supports.
+	SetRules(ctx context.Context, ex driver.Execer, l *Layout) (SetRules, error)
+	// CompileSet returns the statement that makes the insertion for each row of a set, in order.
+	CompileSet(l *Layout, row *Insertion, form SetForm) *Set
+
+	// Each statement of the next two methods returns no rows, or rows of two columns: [OnceDone] or
+	// another result, and the row id. Either may be NULL.
+
+	// RowReturning is Insertion.Row in that form.
+	RowReturning(l *Layout, row *Insertion) []string
+	// OnceReturning is Once in that form. The id of a duplicate is that of the existing message.
+	OnceReturning(l *Layout, row, hold *Insertion) []string
+	// ReturnsID reports whether the statements can return a value that the database generates for c.
+	ReturnsID(c Column) bool
+
+	// The following methods narrow a search for jobs. Their conditions may be true for too many rows,
+	// because Go checks each candidate. They must not miss a row, or fail for any content of the column.
+
+	// MayEqual returns a condition that is true if the column ref is read as value, which is bound to
+	// param. An index on the column can serve it. It is empty if there is no safe condition. The value
+	// fits the column; see [Layout.Misfit].
+	MayEqual(c Column, ref, param, value string) string
+	// MayHaveHeader returns a condition that is true if the Headers column ref has the named header with
+	// the value of param. That value meets [keylookup.NeedsNoEscape].
+	MayHaveHeader(c Column, ref, name, param string) string
+	// SearchedPayload returns an expression for the Payload column ref that has the same runs of printable
+	// ASCII as the body, and that is compared byte by byte. NULL means that the content is unknown.
+	SearchedPayload(c Column, ref string) string
+	// Contains returns the condition that text, which is based on SearchedPayload, contains the value of param.
+	// That value is printable ASCII.
+	Contains(text, param string) string
+	// WalkedCompleted returns the table, aliased as t, for a query that reads a range of the index of
+	// completed rows.
+	WalkedCompleted(l *Layout) string
+	// KeyLookups reads which indexes find rows by their Key and Unique columns.
+	KeyLookups(ctx context.Context, ex driver.Execer, l *Layout) (keylookup.Indexes, error)
+	// CreateKeyLookup returns the statement that adds an index on the Key column to a live table.
+	CreateKeyLookup(l *Layout) string
+	// SkipsInGroupBy reports whether a GROUP BY lists the groups of a table with one index probe
+	// for each. Otherwise a recursive query does.
+	SkipsInGroupBy() bool
 
 	// Found returns the columns of a table, or none if it does not exist.
 	Found(ctx context.Context, db driver.Execer, schema, table string) ([]Column, error)
+	// TablesQuery returns a query for the table names of the schema in its only parameter. If that is
+	// empty, the query reads the connection's default schemas.
+	TablesQuery() string
+	// HasIndexOn reports whether one index involves all the columns, in its key or in its condition.
+	HasIndexOn(ctx context.Context, ex driver.Execer, l *Layout, columns ...string) (bool, error)
+	// HasPurgeIndex reports whether the table has the index that CreateTable adds for a ProcessedAt
+	// column, with its name and its condition.
+	HasPurgeIndex(ctx context.Context, ex driver.Execer, l *Layout, column string) (bool, error)
+	// RestrictsUpdate reports whether the database may reject an update of the column: the user lacks
+	// the privilege, or a CHECK constraint or a trigger that raises errors refers to the column.
+	RestrictsUpdate(ctx context.Context, ex driver.Execer, l *Layout, column string) (bool, error)
 	// Unusable returns why a column cannot have a role, and the fix. Both are empty if it can.
 	Unusable(r Role, c Column) (reason, fix string)
 	// Body converts a message body to a parameter for the Payload column.
@@ -108,6 +184,32 @@ type Dialect interface {
 	// Refuses returns why the database does not support a form, and an alternative. Both are empty
 	// if it does.
 	Refuses(f sqlq.Form) (reason, fix string)
+
+	// The following methods serve migrations, which can be repeated and verify a table before they change it.
+
+	// EnsureColumn is like AddColumn, but does nothing if the column exists. Its statements run on one
+	// connection.
+	EnsureColumn(t *Table, r Role) []string
+	// EnsureIndex is like AddIndex. It does nothing if the index's name is taken.
+	EnsureIndex(l *Layout, i *Index) (statements []string, alone bool)
+	// RemoveIndex is like DropIndex. It does nothing if the index is missing.
+	RemoveIndex(t *Table, i *Index) []string
+	// IndexName returns the name of an index as Create quotes it.
+	IndexName(t *Table, i *Index) string
+	// Guard returns a statement that fails with the message if the table exists and lacks one of the
+	// columns. It reads no rows of the table.
+	Guard(t *Table, columns []string, message string) string
+	// CreateGuarded returns a CREATE TABLE IF NOT EXISTS statement that also gives a new table its
+	// [Table.CreationMark], followed by one statement that runs Guard.
+	CreateGuarded(t *Table, create string, columns []string, message string) []string
+	// DropGuarded returns statements that run Guard, and then drop the table if it has its mark. If
+	// they cannot skip a table without the mark, they fail.
+	DropGuarded(t *Table, columns []string, message string) []string
+	// IndexState reports whether the table has an index with the name of i, and whether its build has
+	// finished.
+	IndexState(ctx context.Context, ex driver.Execer, t *Table, i *Index) (exists, valid bool, err error)
+	// LockTimedOut reports whether a statement gave up waiting for another transaction.
+	LockTimedOut(err error) bool
 
 	// [Plain] provides defaults for most of the following methods.
 
@@ -197,6 +299,12 @@ type Dialect interface {
 	// privilege, with the database's code. It contains no row data, so it is equal for rows that
 	// fail alike. It is empty if err cannot be about a row, as with a lost connection.
 	Answer(err error) (a Answer, reason string)
+	// AboutRow reports whether err is known to be caused by the values of a row, such as a
+	// constraint violation. It returns false for unknown error codes.
+	AboutRow(err error) bool
+	// MayBeOutage reports whether an outage can have caused err, which is not nil. It may return true
+	// for any response of the server that Answer classifies.
+	MayBeOutage(err error) bool
 }
 
 // MaxAttempt is the highest value of an Attempt column. Further attempts are not counted.

@@ -14,18 +14,7 @@ import (
 // This file decides from the catalog what Migrate has to add to a table. Columns get the marks, and
 // indexes the names, that the numbered migrations give them, so that a tool can take over later.
 
-// Migrator is a dialect that supports Migrate.
-type Migrator interface {
-	Dialect
-	ResumableDDL
-	// IndexState reports whether the table has an index with the name of i, and whether its build has
-	// finished.
-	IndexState(ctx context.Context, ex driver.Execer, t *Table, i *Index) (exists, valid bool, err error)
-	// LockTimedOut reports whether a statement gave up waiting for another transaction.
-	LockTimedOut(err error) bool
-}
-
-// ServerMigrator is for a [Migrator] with concurrent writers. Without it, each change runs in a
+// ServerMigrator is for a database with concurrent writers. Without it, each change runs in a
 // transaction, which must exclude other writers.
 type ServerMigrator interface {
 	ColumnMarker
@@ -37,7 +26,7 @@ type ServerMigrator interface {
 	TryMigration(ctx context.Context, db driver.DB, t *Table, alone bool, work func(driver.Execer) error) (bool, error)
 }
 
-// CatalogErrors is for a [Migrator] whose catalog queries can fail while another session alters the
+// CatalogErrors is for a database whose catalog queries can fail while another session alters the
 // table. Without it, Migrate returns their errors.
 type CatalogErrors interface {
 	// BeingAltered reports whether err is such a failure.
@@ -66,7 +55,7 @@ func (g *Target) Source() string { return fmt.Sprintf("%s: table %q", g.Dialect,
 
 // TableChanges returns the statements that create the table or add its missing columns. It returns a
 // ConfigError if another kind of table has the name.
-func (g *Target) TableChanges(ctx context.Context, d Migrator, ex driver.Execer) ([]string, error) {
+func (g *Target) TableChanges(ctx context.Context, d Dialect, ex driver.Execer) ([]string, error) {
 	t := g.Table
 	if t.Schema == "" && g.Beside != "" {
 		var err error
@@ -97,7 +86,7 @@ func (g *Target) foreign(evidence string) error {
 }
 
 // creation returns the statements that create t, which is the target's table in its final schema.
-func (g *Target) creation(ctx context.Context, d Migrator, ex driver.Execer, t Table) ([]string, error) {
+func (g *Target) creation(ctx context.Context, d Dialect, ex driver.Execer, t Table) ([]string, error) {
 	if g.Create != "" {
 		written := QuotedName(d, g.Table.Schema, t.Name)
 		create := strings.Replace(g.Create, written, QuotedName(d, t.Schema, t.Name), 1)
@@ -138,7 +127,7 @@ func IDTypeOf(columns []Column, id string) string {
 }
 
 // additions validates an existing table, and returns the statements that add its missing columns.
-func (g *Target) additions(ctx context.Context, d Migrator, ex driver.Execer, found []Column) ([]string, error) {
+func (g *Target) additions(ctx context.Context, d Dialect, ex driver.Execer, found []Column) ([]string, error) {
 	t := &g.Table
 	missing, err := g.missingRoles(ctx, d, ex, found)
 	if err != nil {
@@ -162,7 +151,7 @@ func (g *Target) additions(ctx context.Context, d Migrator, ex driver.Execer, fo
 }
 
 // missingRoles returns the roles whose columns migrations still have to add, and validates the others.
-func (g *Target) missingRoles(ctx context.Context, d Migrator, ex driver.Execer, found []Column) ([]Role, error) {
+func (g *Target) missingRoles(ctx context.Context, d Dialect, ex driver.Execer, found []Column) ([]Role, error) {
 	later := []Role{RolePriority, RoleProcessedAt}
 	for _, added := range addedColumns {
 		later = append(later, added.role)
@@ -193,7 +182,7 @@ func (g *Target) missingRoles(ctx context.Context, d Migrator, ex driver.Execer,
 
 // rejectApplicationColumns fails if a table without the job record has a column such as result that no
 // migration has added. Workers would overwrite its values.
-func (g *Target) rejectApplicationColumns(ctx context.Context, d Migrator, ex driver.Execer, missing []Role) error {
+func (g *Target) rejectApplicationColumns(ctx context.Context, d Dialect, ex driver.Execer, missing []Role) error {
 	if !slices.ContainsFunc(recordRoles, func(r Role) bool { return slices.Contains(missing, r) }) {
 		return nil
 	}
@@ -216,7 +205,7 @@ func (g *Target) rejectApplicationColumns(ctx context.Context, d Migrator, ex dr
 
 // unfinishedColumn returns the statement that sets the default of CreatedAt, if a run was interrupted
 // just after it added that column. No other added column takes two statements.
-func (g *Target) unfinishedColumn(ctx context.Context, d Migrator, ex driver.Execer, found []Column) ([]string, error) {
+func (g *Target) unfinishedColumn(ctx context.Context, d Dialect, ex driver.Execer, found []Column) ([]string, error) {
 	if c, ok := byName(found)[g.Table.CreatedAt]; !ok || c.Default {
 		return nil, nil
 	}
@@ -227,7 +216,7 @@ func (g *Target) unfinishedColumn(ctx context.Context, d Migrator, ex driver.Exe
 	return d.AddColumn(&g.Table, RoleCreatedAt)[1:], nil
 }
 
-func (g *Target) isMarked(ctx context.Context, d Migrator, ex driver.Execer, r Role) (bool, error) {
+func (g *Target) isMarked(ctx context.Context, d Dialect, ex driver.Execer, r Role) (bool, error) {
 	server, ok := d.(ServerMigrator)
 	if !ok {
 		return false, nil
@@ -237,7 +226,7 @@ func (g *Target) isMarked(ctx context.Context, d Migrator, ex driver.Execer, r R
 
 // finalIndex returns an index under the name that the migrations give it, numbered if another table
 // has taken that name.
-func (g *Target) finalIndex(ctx context.Context, d Migrator, ex driver.Execer, i Index) (*Index, error) {
+func (g *Target) finalIndex(ctx context.Context, d Dialect, ex driver.Execer, i Index) (*Index, error) {
 	if reshaped := g.Table.reshaped(i); reshaped != nil {
 		i = *reshaped
 	}
@@ -255,7 +244,7 @@ type IndexBuild struct {
 }
 
 // MissingIndexes returns the indexes that are missing or invalid. The table must have all its columns.
-func (g *Target) MissingIndexes(ctx context.Context, d Migrator, db driver.DB) ([]IndexBuild, error) {
+func (g *Target) MissingIndexes(ctx context.Context, d Dialect, db driver.DB) ([]IndexBuild, error) {
 	if g.Columns != nil {
 		return nil, nil
 	}
@@ -278,7 +267,7 @@ func (g *Target) MissingIndexes(ctx context.Context, d Migrator, db driver.DB) (
 
 // buildStatement returns the result of Dialect.AddIndex, or "" if the table has a valid index with the
 // name or the definition of i.
-func (g *Target) buildStatement(ctx context.Context, d Migrator, db driver.DB, i *Index) (text string, alone bool, err error) {
+func (g *Target) buildStatement(ctx context.Context, d Dialect, db driver.DB, i *Index) (text string, alone bool, err error) {
 	t := &g.Table
 	exists, valid, err := d.IndexState(ctx, db, t, i)
 	if err != nil || valid {
@@ -307,7 +296,7 @@ func (g *Target) buildStatement(ctx context.Context, d Migrator, db driver.DB, i
 
 // Changes returns the statements that build the index, or none if another process has built it. The
 // caller holds the migration lock, so an invalid index is the remains of an interrupted build.
-func (b *IndexBuild) Changes(ctx context.Context, d Migrator, ex driver.Execer) ([]string, error) {
+func (b *IndexBuild) Changes(ctx context.Context, d Dialect, ex driver.Execer) ([]string, error) {
 	exists, valid, err := d.IndexState(ctx, ex, b.table, b.index)
 	switch {
 	case err != nil || valid:

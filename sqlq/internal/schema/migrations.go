@@ -42,22 +42,18 @@ var sharedIndexVersions = map[string]int{"claim": 17, "line": 18, "held": 19}
 
 // QueueMigrations returns the versioned steps that build a queue table.
 func QueueMigrations(t *Table, d Dialect) sqlq.Migrations {
-	var later []Role
+	later := []Role{RolePriority, RoleProcessedAt}
 	rolesOf := map[int][]Role{}
 	for _, added := range addedColumns {
 		later = append(later, added.role)
 		rolesOf[added.version] = append(rolesOf[added.version], added.role)
-	}
-	_, conditional := d.(ConditionalDDL)
-	if conditional {
-		later = append(later, RolePriority, RoleProcessedAt)
 	}
 	p := newPlan(t, d, later...)
 	p.create(1)
 	standardSteps := 0
 	standard := &Target{Dialect: d.Name()}
 	for version := 2; version <= addedColumns[len(addedColumns)-1].version; version++ {
-		if version == firstOptionalVersion && conditional {
+		if version == firstOptionalVersion {
 			standardSteps = len(p.steps)
 			standard.Table.Table = p.current.Table
 			p.addOptionalColumns()

@@ -10,16 +10,6 @@ import (
 // This file writes the SQL that creates and drops one table, column or index, in its plain and its
 // resumable form.
 
-// ResumableDDL is for a database whose index migrations can be repeated. Without it, an interrupted
-// migration may fail on its next run.
-type ResumableDDL interface {
-	ConditionalDDL
-	// RemoveIndex is like Dialect.DropIndex. It does nothing if the index is missing.
-	RemoveIndex(t *Table, i *Index) []string
-	// IndexName returns the name of an index as Dialect.Create quotes it.
-	IndexName(t *Table, i *Index) string
-}
-
 // ColumnMarker is for a database whose column migrations can be repeated. Without it, they rely on
 // the transaction of the migration tool. The comment [migration.ColumnMark] distinguishes the column
 // of an earlier run from an application's column of the same name.
@@ -101,7 +91,7 @@ func (p *plan) ensureColumns(roles ...Role) []migration.Change {
 		if p.table.ColumnName(r) == "" {
 			continue
 		}
-		script := migration.Script{Up: p.dialect.(ConditionalDDL).EnsureColumn(p.table, r)}
+		script := migration.Script{Up: p.dialect.EnsureColumn(p.table, r)}
 		all = append(all, migration.Change{Object: columnObject(p.table, r), Plain: script, Resumable: script})
 	}
 	return all
@@ -125,11 +115,7 @@ type indexChange struct {
 func (p *plan) addIndex(i *Index) indexChange {
 	add, alone := p.dialect.AddIndex(p.table.assumed(p.dialect), i)
 	plain := migration.Script{Up: []string{add}, Down: p.dropIndex(i)}
-	c := indexChange{migration.Change{Object: indexObject(i), Plain: plain, Resumable: plain}, i, alone}
-	if _, ok := p.dialect.(ResumableDDL); ok {
-		c.Resumable = p.ownIndex(i).Resumable
-	}
-	return c
+	return indexChange{migration.Change{Object: indexObject(i), Plain: plain, Resumable: p.ownIndex(i).Resumable}, i, alone}
 }
 
 // ensureIndex returns a change that builds an index unless it exists. Its Down drops only the remains
@@ -137,7 +123,7 @@ func (p *plan) addIndex(i *Index) indexChange {
 func (p *plan) ensureIndex(i *Index) indexChange {
 	t := p.table
 	d := p.dialect
-	build, alone := d.(ConditionalDDL).EnsureIndex(t.assumed(d), i)
+	build, alone := d.EnsureIndex(t.assumed(d), i)
 	script := migration.Script{Up: build}
 	c := migration.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: p.removeIndex(i)}
 	if repairer, ok := d.(IndexRepairer); ok {
@@ -165,13 +151,10 @@ func (p *plan) dropIndex(i *Index) []string {
 
 // removeIndex is like dropIndex, for an index that may be missing.
 func (p *plan) removeIndex(i *Index) []string {
-	switch d := p.dialect.(type) {
-	case IndexGuard:
-		return d.RemoveOwnIndex(p.table, i)
-	case ResumableDDL:
-		return d.RemoveIndex(p.table, i)
+	if g, ok := p.dialect.(IndexGuard); ok {
+		return g.RemoveOwnIndex(p.table, i)
 	}
-	return p.dropIndex(i)
+	return p.dialect.RemoveIndex(p.table, i)
 }
 
 // replaceAll replaces a text in each statement.

@@ -19,23 +19,9 @@ const OtherNameFix = "give settle's table another name or schema: set app.Config
 // IfForeignFix follows the fix for a table that may be either settle's or the application's.
 const IfForeignFix = "if it is your application's table, " + OtherNameFix
 
-// TableGuard is for a database whose migrations can verify a table before they change it. Without
-// it, they change any table that has the name.
-type TableGuard interface {
-	// Guard returns a statement that fails with the message if the table exists and lacks one of the
-	// columns. It reads no rows of the table.
-	Guard(t *Table, columns []string, message string) string
-	// CreateGuarded returns a CREATE TABLE IF NOT EXISTS statement that also gives a new table its
-	// [Table.CreationMark], followed by one statement that runs Guard.
-	CreateGuarded(t *Table, create string, columns []string, message string) []string
-	// DropGuarded returns statements that run Guard, and then drop the table if it has its mark. If
-	// they cannot skip a table without the mark, they fail.
-	DropGuarded(t *Table, columns []string, message string) []string
-}
-
 // IndexGuard is for a database in which an index is dropped without naming its table.
 type IndexGuard interface {
-	// RemoveOwnIndex is like [ResumableDDL.RemoveIndex], but never drops an index of another table.
+	// RemoveOwnIndex is like [Dialect.RemoveIndex], but never drops an index of another table.
 	RemoveOwnIndex(t *Table, i *Index) []string
 }
 
@@ -43,15 +29,6 @@ type IndexGuard interface {
 func guardMessage(t *Table) string {
 	return fmt.Sprintf("a different table already has this name: %s lacks required columns. "+
 		"Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations", t.Name)
-}
-
-// guard returns the statement that rejects a table without the columns, or "" if d has none.
-func guard(d Dialect, t *Table, columns []string) string {
-	g, ok := d.(TableGuard)
-	if !ok {
-		return ""
-	}
-	return g.Guard(t, columns, guardMessage(t))
 }
 
 // CreationMark returns the comment on a table that a migration has created. It is stored in databases,
@@ -63,14 +40,10 @@ func (t *Table) CreationMark() string {
 // Creation returns the script that creates a table with the statements, and drops it. Both directions
 // reject an existing table that lacks one of the columns, and both can be repeated.
 func Creation(d Dialect, t *Table, columns, statements []string) migration.Script {
-	g, ok := d.(TableGuard)
-	if !ok {
-		return migration.Script{Up: statements, Down: []string{"DROP TABLE IF EXISTS " + QuotedName(d, t.Schema, t.Name)}}
-	}
 	// The guard follows CREATE TABLE, whose table may hide another one on the search path.
 	return migration.Script{
-		Up:   slices.Concat(g.CreateGuarded(t, statements[0], columns, guardMessage(t)), statements[1:]),
-		Down: g.DropGuarded(t, columns, guardMessage(t)),
+		Up:   slices.Concat(d.CreateGuarded(t, statements[0], columns, guardMessage(t)), statements[1:]),
+		Down: d.DropGuarded(t, columns, guardMessage(t)),
 	}
 }
 

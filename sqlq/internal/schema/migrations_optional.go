@@ -25,7 +25,7 @@ type optionalSteps struct {
 	version int // of the next step
 }
 
-// addOptionalColumns adds the steps that the table needs. The dialect must be a [ConditionalDDL].
+// addOptionalColumns adds the steps that the table needs.
 func (p *plan) addOptionalColumns() {
 	if p.table.Priority == "" && p.table.ProcessedAt == "" {
 		return

@@ -49,7 +49,7 @@ func (p *plan) step(version int, what string, changes ...migration.Change) migra
 		Name:    p.table.Name + "_" + what,
 		Table:   p.canonicalName(),
 		Changes: changes,
-		Guard:   guard(p.dialect, p.table, p.firstColumns),
+		Guard:   p.dialect.Guard(p.table, p.firstColumns, guardMessage(p.table)),
 		Objects: slices.Clone(p.objects),
 	}
 }
@@ -109,11 +109,9 @@ func (p *plan) addIndexStep(version int, what string, c indexChange) {
 func (p *plan) create(version int) {
 	s := p.creationStep(version, "", p.dialect.Create(&p.current))
 	s.Name = p.table.Name
-	if _, ok := p.dialect.(ConditionalDDL); ok {
-		for _, i := range p.current.Indexes() {
-			if shared, ok := sharedIndexVersions[i.Suffix]; ok {
-				s.Indexes = append(s.Indexes, p.indexStep(shared, i.Suffix, p.ensureIndex(&i)))
-			}
+	for _, i := range p.current.Indexes() {
+		if shared, ok := sharedIndexVersions[i.Suffix]; ok {
+			s.Indexes = append(s.Indexes, p.indexStep(shared, i.Suffix, p.ensureIndex(&i)))
 		}
 	}
 	p.add(s)
@@ -161,9 +159,8 @@ func (p *plan) markBaseline() {
 	statements := p.dialect.Create(&p.current)
 	indexes := p.current.allIndexes()
 	for n, usual := range indexes {
-		ddl, ok := p.dialect.(ResumableDDL)
-		if reshaped := p.current.reshaped(usual); ok && reshaped != nil {
-			replaceAll(statements, ddl.IndexName(p.table, &usual), ddl.IndexName(p.table, reshaped))
+		if reshaped := p.current.reshaped(usual); reshaped != nil {
+			replaceAll(statements, p.dialect.IndexName(p.table, &usual), p.dialect.IndexName(p.table, reshaped))
 			indexes[n] = *reshaped
 		}
 	}

@@ -23,14 +23,6 @@ const IfPrefixedFix = "if the service has a table prefix, set the same app.Confi
 // maxNamedPrefixes is how many services an error names.
 const maxNamedPrefixes = 3
 
-// TableLister is for a database that can list its tables. Without it, the error for a missing table
-// does not name the prefixes that are in use.
-type TableLister interface {
-	// TablesQuery returns a query for the table names of the schema in its only parameter. If that is
-	// empty, the query reads the connection's default schemas.
-	TablesQuery() string
-}
-
 // missingTable returns the error for a queue table that does not exist.
 func missingTable(ctx context.Context, ex driver.Execer, d Dialect, t *Table, source string) error {
 	const create = "call Migrate, passing it the table's Migrations unless it is the app's job table; or use CreateTable or the SQL from Schema; or correct the name"
@@ -55,13 +47,9 @@ func missingTable(ctx context.Context, ex driver.Execer, d Dialect, t *Table, so
 	return ConfigError(source, "Name", noTable, strings.Join(fixes, "; ")+"; for a new table, "+create)
 }
 
-// listTables returns the sorted names of a schema's tables, or none if the dialect cannot list them.
+// listTables returns the sorted names of a schema's tables.
 func listTables(ctx context.Context, ex driver.Execer, d Dialect, schema string) ([]string, error) {
-	lister, ok := d.(TableLister)
-	if !ok {
-		return nil, nil
-	}
-	rows, err := ex.Query(ctx, lister.TablesQuery(), schema)
+	rows, err := ex.Query(ctx, d.TablesQuery(), schema)
 	if err != nil {
 		return nil, err
 	}

@@ -79,15 +79,6 @@ type Server interface {
 
 // Publishing.
 
-// SetDialect inserts many rows with one statement. Without it, each message has its own statement
-// and each call its own commit.
-type SetDialect interface {
-	// SetRules reads which set statements a table supports.
-	SetRules(ctx context.Context, ex driver.Execer, l *Layout) (SetRules, error)
-	// CompileSet returns the statement that makes the insertion for each row of a set, in order.
-	CompileSet(l *Layout, row *Insertion, form SetForm) *Set
-}
-
 // StatementClock is for a database whose usual clock may not advance between the statements of a
 // batch. Without it, due times come from [Dialect.Later].
 type StatementClock interface {
@@ -95,38 +86,11 @@ type StatementClock interface {
 	LaterThanStatement(c Column, micros string) string
 }
 
-// IDReturner reports the ids of inserted rows. Without it, Enqueue fails with
-// errors.ErrUnsupported.
-//
-// Each of its statements returns no rows, or rows of two columns: [OnceDone] or another result, and
-// the row id. Either may be NULL.
-type IDReturner interface {
-	// RowReturning is Insertion.Row in that form.
-	RowReturning(l *Layout, row *Insertion) []string
-	// OnceReturning is Dialect.Once in that form. The id of a duplicate is that of the existing message.
-	OnceReturning(l *Layout, row, hold *Insertion) []string
-	// ReturnsID reports whether the statements can return a value that the database generates for c.
-	ReturnsID(c Column) bool
-}
-
-// IDReplier is for an [IDReturner] whose statements miss an id that a trigger sets. Without it,
+// IDReplier is for a database whose [Dialect.RowReturning] misses an id that a trigger sets. Without it,
 // those statements are used for every row.
 type IDReplier interface {
 	// StepsWithID returns steps that run an INSERT of one row and report its id, or nil.
 	StepsWithID(insert driver.Step, report func(id any)) []driver.Step
-}
-
-// WaitingInserter supports settle.UniqueWhileWaiting. Without it, publishing with that scope fails.
-type WaitingInserter interface {
-	// OnceWaiting returns the statements that insert row, which has the key :unique in the group
-	// :group. They lock an existing row with that key. If it does not meet the condition waits, they
-	// set its key to :superseded and insert row. Otherwise they apply the assignments in replace to
-	// it, if there are any. The argument of waits is the prefix for column names, such as "t.". The
-	// assignments refer to the row as t.
-	//
-	// Each statement returns no rows, or a row of two columns: [OnceDone] or another result, and the
-	// row id. The first result that is not NULL counts.
-	OnceWaiting(l *Layout, row *Insertion, waits func(prefix string) string, replace string) []string
 }
 
 // KeyGuarder provides the statements that limit the locks on unique keys. Without it, all
@@ -143,28 +107,12 @@ type PayloadGuard interface {
 	GuardPayload(l *Layout, value string) string
 }
 
-// RowErrors recognizes the errors that a row's values cause. Without it, every error that the
-// dialect classifies as [Refused] makes a publish fail permanently.
-type RowErrors interface {
-	// AboutRow reports whether err is known to be caused by the values of a row, such as a
-	// constraint violation. It returns false for unknown error codes.
-	AboutRow(err error) bool
-}
-
 // SequenceErrors recognizes the duplicate keys that a sequence causes. Without it, every duplicate key
 // is blamed on the message.
 type SequenceErrors interface {
 	// LaggingSequence returns the sequence that generated the duplicate key of failure, and the
 	// statement that advances it. The name is empty for any other failure.
 	LaggingSequence(ctx context.Context, ex driver.Execer, failure error) (name, fix string, err error)
-}
-
-// OutageErrors limits the errors that callers wait out. Without it, they also wait after an error
-// that the dialect does not know.
-type OutageErrors interface {
-	// MayBeOutage reports whether an outage can have caused err, which is not nil. It may return true
-	// for any response of the server that [Dialect.Answer] classifies.
-	MayBeOutage(err error) bool
 }
 
 // TimeLimitErrors recognizes the timeouts that [Server.Waited] does not report. Without it, they count
@@ -175,18 +123,6 @@ type TimeLimitErrors interface {
 }
 
 // Consuming.
-
-// Excluder lets a consumer of a Lease queue skip the rows of keys that have reached a shared limit.
-// The consumer reads the waiting rows without locking them, and claims the others by id. Without it,
-// claims ignore the keys.
-type Excluder interface {
-	// ScanWindow returns a query for the columns of up to :limit rows t of the window, in claim
-	// order. It must use the claim index and lock no rows.
-	ScanWindow(l *Layout, w Window, columns string) string
-	// ClaimListed returns the equivalent of [Claim].Rows for the claimable rows in :among. It must
-	// find them by the primary key.
-	ClaimListed(l *Layout) string
-}
 
 // Suppressor is for a database in which a trigger, rule or policy can leave a row unchanged while
 // the statement succeeds. Without it, the lock forms do not check for that when a consumer starts.
@@ -216,13 +152,6 @@ type RoleSwitcher interface {
 }
 
 // Lookup and retention.
-
-// HeaderReader reads a header in SQL. Without it, a message can be found by its Message.ID only if
-// that is the row id.
-type HeaderReader interface {
-	// Header returns the text of the named header in the column that ref names, or NULL.
-	Header(c Column, ref, name string) string
-}
 
 // HeapDialect is for a database whose indexes do not order equal entries by the primary key. Sorting
 // by an id that an index does not name would then read all rows with an equal value. Without it,
@@ -287,43 +216,11 @@ type VacuumExcluder interface {
 	ExcludeVacuum(ctx context.Context, ex driver.Execer, t *Table) error
 }
 
-// ConditionalDDL adds a column or an index unless it exists. Without it, the first migration creates
-// the Priority and ProcessedAt columns.
-type ConditionalDDL interface {
-	// EnsureColumn is like Dialect.AddColumn. Its statements run on one connection.
-	EnsureColumn(t *Table, r Role) []string
-	// EnsureIndex is like Dialect.AddIndex. It does nothing if the index's name is taken.
-	EnsureIndex(l *Layout, i *Index) (statements []string, alone bool)
-}
-
 // RecordTuner is for a database in which a table with the job record has other storage settings.
 // Without it, the record's migration only adds columns.
 type RecordTuner interface {
 	// TuneForRecord returns the statements that apply and revert those settings.
 	TuneForRecord(t *Table) (up, down string)
-}
-
-// TimeShifter computes with stored times. Without it, completed rows keep their due time.
-type TimeShifter interface {
-	// Epoch returns the start of 1970 in the type of c. It returns "" if the column cannot hold the
-	// times from the year 1770 to 2500.
-	Epoch(c Column) string
-	// AddHours returns an expression for a time plus a number of hours, which may be negative.
-	AddHours(time string, hours int) string
-}
-
-// ColumnInspector reads what depends on the columns of a table. Without it, a processed_at column that
-// the Table does not name counts only in a table with the job record, and no column counts as
-// restricted.
-type ColumnInspector interface {
-	// HasIndexOn reports whether one index involves all the columns, in its key or in its condition.
-	HasIndexOn(ctx context.Context, ex driver.Execer, l *Layout, columns ...string) (bool, error)
-	// HasPurgeIndex reports whether the table has the index that CreateTable adds for a ProcessedAt
-	// column, with its name and its condition.
-	HasPurgeIndex(ctx context.Context, ex driver.Execer, l *Layout, column string) (bool, error)
-	// RestrictsUpdate reports whether the database may reject an update of the column: the user lacks
-	// the privilege, or a CHECK constraint or a trigger that raises errors refers to the column.
-	RestrictsUpdate(ctx context.Context, ex driver.Execer, l *Layout, column string) (bool, error)
 }
 
 // IndexNamer is for a database whose index names are unique in a schema, not in a table. A renamed

@@ -27,7 +27,7 @@ func (l *Layout) revived() string { return l.Mine("t") + " AND " + l.stillHidden
 
 // stillHidden is the part of revived that does not select the queue.
 func (l *Layout) stillHidden() string {
-	d := l.d.(TimeShifter)
+	d := l.d
 	due := l.Column(RoleRetryAfter)
 	condition := fmt.Sprintf("t.%s BETWEEN %s AND %s", l.Q(RoleRetryAfter), d.AddHours(d.Epoch(due), hiddenHours), d.AddHours(l.d.Now(due), hiddenHours))
 	if l.mayShift(RoleExpiresAt) {
@@ -91,7 +91,7 @@ func FindRevived(ctx context.Context, l *Layout, db driver.Execer, limit int) (i
 // bac4fa6 replaced the expiry with the time of completion, so its rows get none.
 func RestoreRevived(l *Layout, ids []any) (step driver.Step, err error) {
 	due := l.Q(RoleRetryAfter)
-	set := []string{due + " = " + l.d.(TimeShifter).AddHours(due, -hiddenHours)}
+	set := []string{due + " = " + l.d.AddHours(due, -hiddenHours)}
 	if l.mayShift(RoleExpiresAt) {
 		set = append(set, l.Q(RoleExpiresAt)+" = "+l.restoredExpiry(l.Q(RoleExpiresAt), "NULL"))
 	}

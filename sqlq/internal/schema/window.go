@@ -42,8 +42,7 @@ func (w Window) Where(l *Layout) string {
 // CanExclude reports whether claims can skip rows by key. A custom claim accepts no list of ids,
 // and a FIFO claim depends on the rows that it skips.
 func CanExclude(l *Layout) bool {
-	_, ok := l.d.(Excluder)
-	return ok && LeaseOf(&l.Table) > 0 && !l.FIFO && l.Statements.Claim == "" && CanSnooze(&l.Table)
+	return LeaseOf(&l.Table) > 0 && !l.FIFO && l.Statements.Claim == "" && CanSnooze(&l.Table)
 }
 
 // WindowQuery describes a query of a window. It returns four columns: the ID, the due time, the Key
@@ -69,7 +68,7 @@ func (q WindowQuery) Compile(l *Layout) (*Statement, error) {
 	}
 	list := strings.Join(columns, ", ")
 	if !q.Listed {
-		return CompileStatement(l.d, l.d.(Excluder).ScanWindow(l, q.Window, list))
+		return CompileStatement(l.d, l.d.ScanWindow(l, q.Window, list))
 	}
 	byID := *l
 	byID.Index.Claim = l.Column(RoleID).Index
@@ -93,6 +92,6 @@ func NextLevel(l *Layout, below bool) (*Statement, error) {
 func WithListedClaim(l *Layout, t *Statements) (_ *Statements, err error) {
 	listed := *t
 	listed.Single = nil
-	listed.Claim, err = CompileStatement(l.d, l.d.(Excluder).ClaimListed(l))
+	listed.Claim, err = CompileStatement(l.d, l.d.ClaimListed(l))
 	return &listed, err
 }
