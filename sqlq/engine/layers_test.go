@@ -54,9 +54,9 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 		"internal/migrate":  {"", "/sqlq", driver, schema, dberr},
 		"internal/database": {"", "/sqlq", driver, schema, dberr, migrate},
 		"internal/consume":  {"", "/sqlq", driver, schema, dberr, database, inflight, pick},
-		"internal/table":    {"", "/sqlq", driver, schema, database},
+		"internal/table":    {"", "/sqlq", driver, schema, migrate, database},
 		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, database, consume},
-		"engine":            {"", "/sqlq", "/deadletter", driver, schema, database, consume, admin},
+		"engine":            {"", "/sqlq", "/deadletter", driver, schema, migrate, database, consume, admin},
 	} {
 		for _, path := range imports(t, dir) {
 			if !isHelper(path) {

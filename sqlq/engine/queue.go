@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -272,7 +273,7 @@ func (q *Queue) Migrations() sqlq.Migrations {
 	if q.invalid != nil {
 		return database.NoMigrations(q.db, q.invalid)
 	}
-	return schema.QueueMigrations(&q.table, q.db.Dialect)
+	return migrate.QueueMigrations(&q.table, q.db.Dialect)
 }
 
 // Diff returns the SQL that brings the table up to date: missing columns, missing indexes and wider

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -219,7 +220,7 @@ func (b *Box[T]) Migrations() sqlq.Migrations {
 		return database.NoMigrations(b.db, b.invalid)
 	}
 	t := schema.Table{Table: b.definition()}
-	return sqlq.Migrations{t.First(b.db.Dialect, 1)}
+	return sqlq.Migrations{migrate.First(&t, b.db.Dialect, 1)}
 }
 
 // CreateTable creates the table if it is missing. It never alters an existing table, and returns a

@@ -162,7 +162,7 @@ func eitherLiteral(condition, then, otherwise string) []string {
 	}
 }
 
-// IfColumn implements schema.ColumnsAlterer.
+// IfColumn implements migrate.ColumnsAlterer.
 func (dialect) IfColumn(t *schema.Table, column string, exists bool, alter string) []string {
 	condition := listed(t, "COLUMNS", "COLUMN_NAME = "+literal(column))
 	if !exists {

@@ -6,10 +6,10 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 )
 
-var _ schema.ColumnMarker = dialect{}
+var _ migrate.ColumnMarker = dialect{}
 
 func TestMigrations(t *testing.T) {
 	services.Extended(t)

@@ -1,6 +1,9 @@
 package mysql
 
-import "github.com/settlemq/settle/sqlq/internal/schema"
+import (
+	"github.com/settlemq/settle/sqlq/internal/migrate"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
 
 // The optional interfaces of this dialect. The engine detects them at run time, so only these
 // assertions notice a signature that no longer matches.
@@ -20,6 +23,6 @@ var (
 	_ schema.HeaderWriter    = dialect{}
 	_ schema.FullIndexer     = dialect{}
 	_ schema.LockSkipper     = dialect{}
-	_ schema.ServerMigrator  = dialect{}
-	_ schema.CatalogErrors   = dialect{}
+	_ migrate.ServerMigrator = dialect{}
+	_ migrate.CatalogErrors  = dialect{}
 )

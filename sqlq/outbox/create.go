@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
@@ -22,7 +23,7 @@ func (b *Box) definitions(ctx context.Context, ex driver.Execer) (records, side 
 	if err != nil {
 		return nil, nil, err
 	}
-	idType := schema.IDTypeOf(there, b.table.ID)
+	idType := migrate.IDTypeOf(there, b.table.ID)
 	if len(there) == 0 {
 		idType = defaultIDType
 		records = &schema.Table{Table: b.recordsTable()}

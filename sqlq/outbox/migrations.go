@@ -6,6 +6,7 @@ import (
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -22,7 +23,7 @@ func (b *Box) Migrations() sqlq.Migrations {
 	d := b.db.Dialect
 	receipts := b.receiptsTable(b.table.Schema).Migrations(b.createReceipts())
 	receipts[0].Version = receiptsVersion
-	return slices.Concat(sqlq.Migrations{records.First(d, 1)}, schema.SideMigrations(&side, records.Table, d), receipts)
+	return slices.Concat(sqlq.Migrations{migrate.First(&records, d, 1)}, migrate.SideMigrations(&side, records.Table, d), receipts)
 }
 
 // Diff returns the SQL that brings the tables up to date: missing tables, and missing columns and

@@ -180,7 +180,7 @@ func (d dialect) TuneForRecord(t *schema.Table) (up, down string) {
 	return fmt.Sprintf(set, name, recordFill), fmt.Sprintf(set, name, queueFill)
 }
 
-// IfColumn implements schema.ColumnsAlterer.
+// IfColumn implements migrate.ColumnsAlterer.
 func (d dialect) IfColumn(t *schema.Table, column string, exists bool, alter string) []string {
 	condition := fmt.Sprintf("EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(%s) AND attname = %s)",
 		literal(schema.QuotedName(d, t.Schema, t.Name)), literal(column))

@@ -9,13 +9,13 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 )
 
 var (
-	_ schema.ColumnMarker  = dialect{}
-	_ schema.IndexRepairer = dialect{}
-	_ schema.IndexGuard    = dialect{}
+	_ migrate.ColumnMarker  = dialect{}
+	_ migrate.IndexRepairer = dialect{}
+	_ migrate.IndexGuard    = dialect{}
 )
 
 func freshDatabase(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }

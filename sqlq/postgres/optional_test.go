@@ -1,6 +1,9 @@
 package postgres
 
-import "github.com/settlemq/settle/sqlq/internal/schema"
+import (
+	"github.com/settlemq/settle/sqlq/internal/migrate"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
 
 // The optional interfaces of this dialect. The engine detects them at run time, so only these
 // assertions notice a signature that no longer matches.
@@ -24,5 +27,5 @@ var (
 	_ schema.RecordTuner        = dialect{}
 	_ schema.PathSearcher       = dialect{}
 	_ schema.VacuumExcluder     = dialect{}
-	_ schema.ServerMigrator     = dialect{}
+	_ migrate.ServerMigrator    = dialect{}
 )

@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
@@ -71,7 +72,7 @@ func (s *Store) Migrations() sqlq.Migrations {
 	if err != nil {
 		return database.NoMigrations(t.DB, err)
 	}
-	target := &schema.Target{
+	target := &migrate.Target{
 		Dialect: t.DB.Dialect.Name(), Table: schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}},
 		Columns: t.Columns, Create: t.create(), Added: t.addedColumns(),
 	}

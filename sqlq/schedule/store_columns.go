@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -134,14 +135,14 @@ func (t *storeTable) create() string {
 }
 
 // addedColumns returns the columns of the second migration.
-func (t *storeTable) addedColumns() (added []schema.AddedColumn) {
+func (t *storeTable) addedColumns() (added []migrate.AddedColumn) {
 	for _, c := range storeColumns {
 		zero := "0"
 		if c.kind == shortColumn {
 			zero = "''"
 		}
 		if !slices.Contains(firstStoreColumns, c.name) {
-			added = append(added, schema.AddedColumn{Name: c.name, Definition: t.typeOf(c.kind) + " NOT NULL DEFAULT " + zero})
+			added = append(added, migrate.AddedColumn{Name: c.name, Definition: t.typeOf(c.kind) + " NOT NULL DEFAULT " + zero})
 		}
 	}
 	return added

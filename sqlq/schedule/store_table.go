@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
@@ -46,7 +47,7 @@ func (t *storeTable) explain(ctx context.Context, ex driver.Execer, doing string
 			invalid.Fix = "call App.ScheduleStore before App.Migrate, pass the store's Migrations to Migrate, or correct the name; " + schema.IfPrefixedFix
 			return invalid
 		}
-		if missing := schema.MissingColumns(t.addedColumns(), found); len(missing) > 0 && unread == nil {
+		if missing := migrate.MissingColumns(t.addedColumns(), found); len(missing) > 0 && unread == nil {
 			return t.Reject("Table", fmt.Sprintf("the table has no column %q: it lacks migration %d", missing[0].Name, storeRunsVersion),
 				"call Migrate with the store's Migrations, run settle migrate -tables stored-schedule, or apply the step with your migration tool")
 		}

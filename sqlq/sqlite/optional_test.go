@@ -1,6 +1,9 @@
 package sqlite
 
-import "github.com/settlemq/settle/sqlq/internal/schema"
+import (
+	"github.com/settlemq/settle/sqlq/internal/migrate"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
 
 // The optional interfaces of this dialect. The engine detects them at run time, so only these
 // assertions notice a signature that no longer matches.
@@ -10,5 +13,5 @@ var (
 	_ schema.HeaderWriter    = dialect{}
 	_ schema.IndexNamer      = dialect{}
 	_ schema.TimeConverter   = dialect{}
-	_ schema.IndexGuard      = dialect{}
+	_ migrate.IndexGuard     = dialect{}
 )

@@ -104,7 +104,7 @@ func (m *MigrationSuite) Run(t *testing.T, db *engine.Database) {
 		run(t, db, s.Up)
 		before = append(before, shape())
 	}
-	require.Equal(t, newest, shape(), "The migrations and CreateTable produce different tables. Add a migration; for a column, add its role to addedColumns in sqlq/internal/schema/migrations.go")
+	require.Equal(t, newest, shape(), "The migrations and CreateTable produce different tables. Add a migration; for a column, add its role to schema.AddedRoles")
 	for n := len(m.Migrations); n >= 0; n-- {
 		if m.Diff != nil {
 			run(t, db, m.diff(t))
@@ -210,7 +210,7 @@ func compareMigration(t *testing.T, file, text string, write bool) {
 	}
 	held, err := os.ReadFile(file)
 	require.NoError(t, err, "run go test with -update to write a new migration")
-	assert.Equal(t, string(held), text, "%s: the effect of a released migration must not change. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
+	assert.Equal(t, string(held), text, "%s: the effect of a released migration must not change. For a new column, add its role to schema.AddedRoles", file)
 }
 
 // Migrations runs [MigrationSuite.Run] on the standard table and its variants, and compares the

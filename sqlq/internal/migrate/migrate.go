@@ -1,4 +1,5 @@
-// Package migrate brings the tables of [sqlq.Migrations] up to date while workers use them.
+// Package migrate writes the [sqlq.Migrations] of settle's tables, and applies them while workers use
+// those tables.
 package migrate
 
 import (
@@ -57,19 +58,19 @@ func Run(ctx context.Context, db Database, sets []sqlq.Migrations) error {
 }
 
 // targetsOf validates the arguments of Migrate, and returns their tables.
-func targetsOf(dialect string, sets []sqlq.Migrations) ([]*schema.Target, error) {
+func targetsOf(dialect string, sets []sqlq.Migrations) ([]*Target, error) {
 	if len(sets) == 0 {
 		return nil, fmt.Errorf("%s: Migrate: no tables; pass their migrations, as in db.Migrate(ctx, queue.Migrations())", dialect)
 	}
-	var all []*schema.Target
-	included := make(map[*schema.Target]bool)
+	var all []*Target
+	included := make(map[*Target]bool)
 	for i, set := range sets {
 		targets, err := migration.Targets(set)
 		if err != nil {
 			return nil, fmt.Errorf("%s: Migrate: set %d: %w", dialect, i+1, err)
 		}
 		for _, t := range targets {
-			target := t.(*schema.Target)
+			target := t.(*Target)
 			if target.Dialect != dialect {
 				return nil, fmt.Errorf("%s: Migrate: set %d is for %s; call Migrate on the table's own database", dialect, i+1, target.Dialect)
 			}
@@ -77,7 +78,7 @@ func targetsOf(dialect string, sets []sqlq.Migrations) ([]*schema.Target, error)
 			included[target.Includes] = true
 		}
 	}
-	return slices.DeleteFunc(all, func(t *schema.Target) bool { return included[t] }), nil
+	return slices.DeleteFunc(all, func(t *Target) bool { return included[t] }), nil
 }
 
 // migrationPause is how long workers run undisturbed after they have queued behind a change that did
@@ -96,7 +97,7 @@ var errMigrationLocked = errors.New("another process is migrating the table")
 // tableMigration brings one table up to date.
 type tableMigration struct {
 	db       Database
-	target   *schema.Target
+	target   *Target
 	logger   *slog.Logger
 	outdated bool // the table or one of its columns is missing
 	warned   bool // a wait for a transaction was logged
@@ -124,7 +125,7 @@ func (m *tableMigration) run(ctx context.Context) error {
 			return err
 		}
 	}
-	var indexes []schema.IndexBuild
+	var indexes []IndexBuild
 	err := m.read(ctx, func() (err error) {
 		indexes, err = m.target.MissingIndexes(ctx, m.db.Dialect, m.db.Pool)
 		return err
@@ -176,7 +177,7 @@ func (m *tableMigration) apply(ctx context.Context, change string, alone bool, p
 // withLock runs work while no other process migrates the table. It polls for the lock, because a
 // statement that waited for it would deadlock with a concurrent index build on PostgreSQL.
 func (m *tableMigration) withLock(ctx context.Context, alone bool, work func(driver.Execer) error) error {
-	server, ok := m.db.Dialect.(schema.ServerMigrator)
+	server, ok := m.db.Dialect.(ServerMigrator)
 	if !ok {
 		return m.retry(ctx, func() error { return m.db.Transact(ctx, work) })
 	}
@@ -227,7 +228,7 @@ func (m *tableMigration) retry(ctx context.Context, attempt func() error) error 
 
 // beingMigrated reports whether err means that another process is changing the table.
 func (m *tableMigration) beingMigrated(err error) bool {
-	catalog, ok := m.db.Dialect.(schema.CatalogErrors)
+	catalog, ok := m.db.Dialect.(CatalogErrors)
 	return errors.Is(err, errMigrationLocked) || ok && catalog.BeingAltered(err)
 }
 

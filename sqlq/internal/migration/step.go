@@ -9,7 +9,7 @@ import "slices"
 // Export returns the sqlq.Migration for a step. Package sqlq sets it.
 var Export func(Step) any
 
-// SetTarget records in each step of a sqlq.Migrations the table that it builds, as a *schema.Target.
+// SetTarget records in each step of a sqlq.Migrations the table that it builds, as a *migrate.Target.
 // Package sqlq sets it.
 var SetTarget func(steps, target any)
 

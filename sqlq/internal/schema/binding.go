@@ -71,10 +71,11 @@ func (l *Layout) Stale(ctx context.Context, ex driver.Execer, err error) bool {
 		return false
 	}
 	home, columns, err := l.find(l.db.StatementContext(ctx), ex, l.d, l.Name)
-	return err == nil && (home != l.Place() || !reflect.DeepEqual(byName(columns), l.found))
+	return err == nil && (home != l.Place() || !reflect.DeepEqual(ByName(columns), l.found))
 }
 
-func byName(columns []Column) map[string]Column {
+// ByName indexes columns by their names.
+func ByName(columns []Column) map[string]Column {
 	all := make(map[string]Column, len(columns))
 	for _, c := range columns {
 		all[c.Name] = c

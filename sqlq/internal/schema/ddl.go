@@ -190,3 +190,35 @@ func (t *Table) CreateSQL(d Dialect, definitions []Definition) string {
 	}
 	return fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (\n%s\n)", QuotedName(d, t.Schema, t.Name), strings.Join(lines, ",\n"))
 }
+
+// AllIndexes returns the indexes that CreateTable creates.
+func (t *Table) AllIndexes() []Index {
+	all := t.Indexes()
+	if i := t.KeyIndex(); i != nil {
+		all = append(all, *i)
+	}
+	return all
+}
+
+// Reshaped returns an index under the name that it gets when Priority or ProcessedAt is added to an
+// existing table, or nil if those columns do not change the index. The index with the usual name
+// stays, because consumers that do not know the new columns need it.
+func (t *Table) Reshaped(i Index) *Index {
+	if i.Suffix != "claim" && i.Suffix != "line" || t.Priority == "" && t.ProcessedAt == "" {
+		return nil
+	}
+	if t.ProcessedAt != "" {
+		i.Suffix += "_waiting"
+	}
+	if t.Priority != "" {
+		i.Suffix += "_priority"
+	}
+	return &i
+}
+
+// Assumed returns the layout of a standard table, to the extent that indexes depend on it. found has the
+// columns that are known.
+func (t *Table) Assumed(d Dialect, found ...Column) *Layout {
+	found = append([]Column{{Name: t.RetryAfter, NotNull: true}}, found...)
+	return &Layout{Table: Table{Table: t.Table}, d: d, found: ByName(found)}
+}

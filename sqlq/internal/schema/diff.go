@@ -41,7 +41,7 @@ func (db Inspector) Lacks(ctx context.Context, table sqlq.Table, source string) 
 			continue // a table without ID or Payload is not a queue table
 		}
 		all = append(all, d.AddColumn(t, r)...)
-		there.drop(r)
+		there.SetColumnName(r, "")
 	}
 	l, err := LoadLayout(ctx, db.DB, d, there, source)
 	if err != nil {
@@ -62,20 +62,20 @@ func (db Inspector) Made(ctx context.Context, t Table) (bool, error) {
 	if err != nil || len(columns) == 0 {
 		return false, err
 	}
-	for _, came := range addedColumns { // skip indexes on missing columns
-		if !slices.ContainsFunc(columns, func(c Column) bool { return c.Name == t.ColumnName(came.role) }) {
-			t.drop(came.role)
+	for _, came := range AddedRoles { // skip indexes on missing columns
+		if !slices.ContainsFunc(columns, func(c Column) bool { return c.Name == t.ColumnName(came.Role) }) {
+			t.SetColumnName(came.Role, "")
 		}
 	}
 	if len(d.Create(&t)) == 1 { // that statement also creates the indexes
 		return true, nil
 	}
-	for _, usual := range t.allIndexes() {
-		i, err := db.named(ctx, db.DB, &t, usual)
+	for _, usual := range t.AllIndexes() {
+		i, err := db.FreeName(ctx, db.DB, &t, usual)
 		if err != nil {
 			return false, err
 		}
-		if there, taken, err := d.Indexed(ctx, db.DB, t.assumed(d), i); err != nil || !there && !taken {
+		if there, taken, err := d.Indexed(ctx, db.DB, t.Assumed(d), i); err != nil || !there && !taken {
 			return false, err
 		}
 	}
@@ -86,12 +86,12 @@ func (db Inspector) Made(ctx context.Context, t Table) (bool, error) {
 // columns.
 func (db Inspector) unindexed(ctx context.Context, t *Table, l *Layout, source string) (all []string, err error) {
 	d := db.Dialect
-	whole := t.assumed(db.Dialect)
+	whole := t.Assumed(db.Dialect)
 	for name, c := range l.found {
 		whole.found[name] = c
 	}
-	for _, usual := range t.allIndexes() {
-		i, err := db.named(ctx, db.DB, t, usual)
+	for _, usual := range t.AllIndexes() {
+		i, err := db.FreeName(ctx, db.DB, t, usual)
 		if err != nil {
 			return nil, err
 		}
@@ -99,8 +99,8 @@ func (db Inspector) unindexed(ctx context.Context, t *Table, l *Layout, source s
 		if err == nil && !kept && l.columns() == t.columns() {
 			kept, err = db.served(ctx, l, &usual, source)
 		}
-		if other := t.reshaped(usual); err == nil && !kept && taken && other != nil { // running consumers may need the existing index
-			if i, err = db.named(ctx, db.DB, t, *other); err != nil {
+		if other := t.Reshaped(usual); err == nil && !kept && taken && other != nil { // running consumers may need the existing index
+			if i, err = db.FreeName(ctx, db.DB, t, *other); err != nil {
 				return nil, err
 			}
 			_, taken, err = d.Indexed(ctx, db.DB, whole, i)
@@ -144,8 +144,8 @@ func (db Inspector) served(ctx context.Context, l *Layout, i *Index, source stri
 	}), err
 }
 
-// named returns i with a suffix that gives it a name which no other table uses.
-func (db Inspector) named(ctx context.Context, ex driver.Execer, t *Table, i Index) (*Index, error) {
+// FreeName returns i with a suffix that gives it a name which no other table uses.
+func (db Inspector) FreeName(ctx context.Context, ex driver.Execer, t *Table, i Index) (*Index, error) {
 	d, ok := db.Dialect.(IndexNamer)
 	for suffix, n := i.Suffix, 2; ok; n++ {
 		if taken, err := d.IndexNameTaken(ctx, ex, t, &i); err != nil || !taken {
@@ -164,8 +164,8 @@ func (db Inspector) CreateStatements(ctx context.Context, ex driver.Execer, t *T
 		return all, nil
 	}
 	all = all[:1]
-	for _, usual := range t.allIndexes() {
-		i, err := db.named(ctx, ex, t, usual)
+	for _, usual := range t.AllIndexes() {
+		i, err := db.FreeName(ctx, ex, t, usual)
 		if err != nil {
 			return nil, err
 		}

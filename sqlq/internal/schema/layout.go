@@ -375,13 +375,13 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		return nil, missingTable(ctx, db, d, &t, source)
 	}
 	t.home = home
-	l := &Layout{Table: t, d: d, read: time.Now(), found: byName(columns)}
-	for _, came := range addedColumns {
-		if _, ok := l.found[t.ColumnName(came.role)]; !ok { // the table predates the role
-			l.drop(came.role)
+	l := &Layout{Table: t, d: d, read: time.Now(), found: ByName(columns)}
+	for _, came := range AddedRoles {
+		if _, ok := l.found[t.ColumnName(came.Role)]; !ok { // the table predates the role
+			l.SetColumnName(came.Role, "")
 		}
 	}
-	if slices.ContainsFunc(recordRoles, func(r Role) bool { return !l.Has(r) }) {
+	if slices.ContainsFunc(RecordRoles, func(r Role) bool { return !l.Has(r) }) {
 		l.FinalState = ""
 		l.History = ""
 		l.Result = ""
@@ -392,7 +392,7 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 	}
 	for i, name := range l.columns() { // first, because the other errors advise altering the table
 		if _, ok := l.found[name]; !ok && name != "" {
-			return nil, ConfigError(source, Role(i).String(), fmt.Sprintf("the table has no column %q; it has %s", name, columnNames(columns)),
+			return nil, ConfigError(source, Role(i).String(), fmt.Sprintf("the table has no column %q; it has %s", name, ColumnNames(columns)),
 				"call Migrate, correct the name, or add the column with Migrations or Diff; "+IfForeignFix)
 		}
 	}
@@ -409,7 +409,7 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		parts, _ := parseKey(lock.Key)
 		for _, p := range parts {
 			if _, ok := l.found[p.text]; p.column && !ok {
-				return nil, ConfigError(source, "AdvisoryLock.Key", fmt.Sprintf("the table has no column %q; it has %s", p.text, columnNames(columns)), "correct the name between the braces")
+				return nil, ConfigError(source, "AdvisoryLock.Key", fmt.Sprintf("the table has no column %q; it has %s", p.text, ColumnNames(columns)), "correct the name between the braces")
 			}
 		}
 	}
@@ -553,7 +553,8 @@ func narrower(c, d Column) Column {
 	return c
 }
 
-func columnNames(columns []Column) string {
+// ColumnNames lists the quoted names of columns, for an error.
+func ColumnNames(columns []Column) string {
 	names := make([]string, len(columns))
 	for i, c := range columns {
 		names[i] = fmt.Sprintf("%q", c.Name)

@@ -10,8 +10,8 @@ import (
 
 // This file validates the settings and the columns of the job record.
 
-// recordRoles are the columns of the job record. A layout has all or none of them.
-var recordRoles = []Role{RoleFinalState, RoleHistory, RoleResult, RoleProgress}
+// RecordRoles are the columns of the job record. A layout has all or none of them.
+var RecordRoles = []Role{RoleFinalState, RoleHistory, RoleResult, RoleProgress}
 
 // checkRecord rejects a table that asks for the job record and cannot keep it.
 func (t *Table) checkRecord(source string) error {
@@ -21,7 +21,7 @@ func (t *Table) checkRecord(source string) error {
 		return nil
 	}
 	setting := (RoleFinalState + Role(first)).String()
-	for _, r := range append(slices.Clone(recordRoles), RoleAttempt, RoleProcessedAt) {
+	for _, r := range append(slices.Clone(RecordRoles), RoleAttempt, RoleProcessedAt) {
 		if names[r] == "" {
 			return ConfigError(source, r.String(), fmt.Sprintf("it is empty, but the job record (%s) requires it", setting), "set the column name, or start from sqlq.Jobs")
 		}

@@ -75,9 +75,9 @@ func UncountedSnoozes(t *Table, l *Layout, source string) error {
 
 // addedIn returns the migration that adds the role's column.
 func addedIn(r Role) int {
-	for _, added := range addedColumns {
-		if added.role == r {
-			return added.version
+	for _, added := range AddedRoles {
+		if added.Role == r {
+			return added.Version
 		}
 	}
 	return 1

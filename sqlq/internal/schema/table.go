@@ -32,7 +32,7 @@ const (
 // Role is the purpose of a column.
 type Role uint8
 
-// The roles. A new role needs an entry in addedColumns, which creates its migration.
+// The roles. A new role needs an entry in AddedRoles, which creates its migration.
 const (
 	RoleID Role = iota
 	RolePayload
@@ -107,8 +107,8 @@ func (t *Table) columns() (all [RoleCount]string) {
 	return all
 }
 
-// drop takes a role's column from the table.
-func (t *Table) drop(r Role) { *t.names()[r] = "" }
+// SetColumnName names the role's column. An empty name removes the column from the table.
+func (t *Table) SetColumnName(r Role, name string) { *t.names()[r] = name }
 
 // LeaseOf returns the lease duration, or 0 for other forms.
 func LeaseOf(t *Table) time.Duration {

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/migrate"
 	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -127,9 +128,9 @@ func ExecAll(ctx context.Context, ex driver.Execer, statements []string) error {
 // Migrations returns the only migration of a table that one statement creates.
 func (t *Table) Migrations(create string) sqlq.Migrations {
 	named := schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}}
-	script := schema.Creation(t.DB.Dialect, &named, t.Columns, []string{create})
+	script := migrate.Creation(t.DB.Dialect, &named, t.Columns, []string{create})
 	all := sqlq.Migrations{{Version: 1, Name: t.Name, Up: script.Up, Down: script.Down}}
-	migration.SetTarget(all, &schema.Target{
+	migration.SetTarget(all, &migrate.Target{
 		Dialect: t.DB.Dialect.Name(),
 		Table:   named,
 		Columns: t.Columns,

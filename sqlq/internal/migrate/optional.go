@@ -1,10 +1,11 @@
-package schema
+package migrate
 
 import (
 	"fmt"
 	"slices"
 
 	"github.com/settlemq/settle/sqlq/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file builds migrations 7 to 12, which add the Priority and ProcessedAt columns.
@@ -31,7 +32,7 @@ func (p *plan) addOptionalColumns() {
 		return
 	}
 	steps := optionalSteps{p, firstOptionalVersion}
-	if _, server := p.dialect.(Server); server || p.table.History == "" {
+	if _, server := p.dialect.(schema.Server); server || p.table.History == "" {
 		steps.addConditional()
 	} else {
 		steps.addPlain()
@@ -44,16 +45,16 @@ func (p *plan) addOptionalColumns() {
 // addConditional adds steps that accept existing columns and indexes, and are not reverted.
 func (s *optionalSteps) addConditional() {
 	t := s.table
-	s.next("optional_columns", s.ensureColumns(RolePriority, RoleProcessedAt)...)
+	s.next("optional_columns", s.ensureColumns(schema.RolePriority, schema.RoleProcessedAt)...)
 	s.nextIndex("claim", s.ensureIndex)
 	if t.ProcessedAt == "" {
 		return
 	}
-	s.next(t.ProcessedAt, s.ensureColumns(RoleProcessedAt)...)
+	s.next(t.ProcessedAt, s.ensureColumns(schema.RoleProcessedAt)...)
 	s.nextIndex("processed", s.ensureIndex)
 	s.nextIndex("line", s.ensureIndex) // only with FIFO, which excludes Priority
 	if t.Priority != "" {
-		s.next(t.Priority, s.ensureColumns(RolePriority)...)
+		s.next(t.Priority, s.ensureColumns(schema.RolePriority)...)
 		s.nextIndex("claim", s.ensureIndex)
 	}
 }
@@ -71,7 +72,7 @@ func (s *optionalSteps) addPlain() {
 	s.nextIndex("processed", s.ownIndex)
 	s.nextIndex("line", s.ownIndex)
 	if t.Priority != "" {
-		s.next(t.Priority, s.addColumn(RolePriority))
+		s.next(t.Priority, s.addColumn(schema.RolePriority))
 		s.nextIndex("claim", s.ownIndex)
 	}
 }
@@ -82,7 +83,7 @@ func (s *optionalSteps) addProcessedAt() []migration.Change {
 	if s.table.ProcessedAt == "" {
 		return nil
 	}
-	c := s.addColumn(RoleProcessedAt)
+	c := s.addColumn(schema.RoleProcessedAt)
 	// The column is qualified, because SQLite reads an unknown quoted name as a string.
 	purge := fmt.Sprintf("DELETE FROM %s AS t WHERE t.%s IS NOT NULL", s.quotedTable(), s.dialect.Quote(s.table.ProcessedAt))
 	c.Plain.Down = append([]string{purge}, c.Plain.Down...)
@@ -97,33 +98,17 @@ func (s *optionalSteps) next(name string, changes ...migration.Change) {
 }
 
 // nextIndex adds a step for the index with this suffix, if the table needs that index.
-func (s *optionalSteps) nextIndex(suffix string, build func(*Index) indexChange) {
+func (s *optionalSteps) nextIndex(suffix string, build func(*schema.Index) indexChange) {
 	indexes := s.table.Indexes()
-	at := slices.IndexFunc(indexes, func(i Index) bool { return i.Suffix == suffix })
+	at := slices.IndexFunc(indexes, func(i schema.Index) bool { return i.Suffix == suffix })
 	if at < 0 {
 		return
 	}
 	c := build(&indexes[at])
-	if reshaped := s.table.reshaped(indexes[at]); reshaped != nil {
+	if reshaped := s.table.Reshaped(indexes[at]); reshaped != nil {
 		c = build(reshaped)
 		c.Supersedes = indexObject(&indexes[at])
 	}
 	s.addIndexStep(s.version, suffix, c)
 	s.version++
-}
-
-// reshaped returns an index under the name that it gets when Priority or ProcessedAt is added to an
-// existing table, or nil if those columns do not change the index. The index with the usual name
-// stays, because consumers that do not know the new columns need it.
-func (t *Table) reshaped(i Index) *Index {
-	if i.Suffix != "claim" && i.Suffix != "line" || t.Priority == "" && t.ProcessedAt == "" {
-		return nil
-	}
-	if t.ProcessedAt != "" {
-		i.Suffix += "_waiting"
-	}
-	if t.Priority != "" {
-		i.Suffix += "_priority"
-	}
-	return &i
 }

@@ -1,34 +1,35 @@
-package schema
+package migrate
 
 import (
 	"slices"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // plan collects the steps that build a table, in the order of their versions.
 type plan struct {
-	dialect Dialect
-	table   *Table // after the last step
-	current Table  // after the steps so far
+	dialect schema.Dialect
+	table   *schema.Table // after the last step
+	current schema.Table  // after the steps so far
 	steps   []migration.Step
 	target  *Target
 
-	firstColumns []string // of the first step; they identify the table as settle's
-	objects      []string // what the steps so far have created
-	unverified   []*Index // built by the NoTransaction steps at the end of steps
+	firstColumns []string        // of the first step; they identify the table as settle's
+	objects      []string        // what the steps so far have created
+	unverified   []*schema.Index // built by the NoTransaction steps at the end of steps
 }
 
 // newPlan returns a plan that starts from t without the columns of the roles in later.
-func newPlan(t *Table, d Dialect, later ...Role) *plan {
+func newPlan(t *schema.Table, d schema.Dialect, later ...schema.Role) *plan {
 	p := &plan{dialect: d, table: t, current: *t}
-	p.target = &Target{Dialect: d.Name(), Table: Table{Table: t.Table}}
+	p.target = &Target{Dialect: d.Name(), Table: schema.Table{Table: t.Table}}
 	for _, r := range later {
-		p.current.drop(r)
+		p.current.SetColumnName(r, "")
 	}
-	p.objects = objectsOf(&p.current, p.current.allIndexes())
-	p.firstColumns = p.current.namedColumns()
+	p.objects = objectsOf(&p.current, p.current.AllIndexes())
+	p.firstColumns = namedColumns(&p.current)
 	return p
 }
 
@@ -64,11 +65,13 @@ func (p *plan) creationStep(version int, what string, statements []string) migra
 }
 
 func (p *plan) canonicalName() string {
-	schema, name := p.dialect.OneName(p.table.Schema, p.table.Name)
-	return QuotedName(p.dialect, schema, name)
+	schemaName, name := p.dialect.OneName(p.table.Schema, p.table.Name)
+	return schema.QuotedName(p.dialect, schemaName, name)
 }
 
-func (p *plan) quotedTable() string { return QuotedName(p.dialect, p.table.Schema, p.table.Name) }
+func (p *plan) quotedTable() string {
+	return schema.QuotedName(p.dialect, p.table.Schema, p.table.Name)
+}
 
 // add appends a step. The first step after a NoTransaction step verifies the index of that step.
 func (p *plan) add(s migration.Step) {
@@ -119,8 +122,8 @@ func (p *plan) create(version int) {
 
 // addColumns appends the step that adds the table's columns for the roles, and then one step for each
 // index that they need.
-func (p *plan) addColumns(version int, roles ...Role) {
-	before := p.current.allIndexes()
+func (p *plan) addColumns(version int, roles ...schema.Role) {
+	before := p.current.AllIndexes()
 	var checks []migration.Change // they run first, because MySQL cannot roll back a step
 	var changes []migration.Change
 	name := ""
@@ -133,19 +136,19 @@ func (p *plan) addColumns(version int, roles ...Role) {
 		if len(changes) > 0 { // only the record has several columns
 			name = "record"
 		}
-		if tuner, ok := p.dialect.(RecordTuner); ok && r == RoleFinalState {
+		if tuner, ok := p.dialect.(schema.RecordTuner); ok && r == schema.RoleFinalState {
 			changes = append(changes, p.tuneForRecord(tuner))
 		}
 		checks = append(checks, p.checkColumn(r))
 		changes = append(changes, p.addColumn(r))
-		*p.current.names()[r] = column
+		p.current.SetColumnName(r, column)
 	}
 	if len(changes) == 0 {
 		return
 	}
 	p.add(p.step(version, name, slices.Concat(checks, changes)...))
-	for _, i := range p.current.allIndexes() {
-		if !slices.ContainsFunc(before, func(b Index) bool { return b.Suffix == i.Suffix }) {
+	for _, i := range p.current.AllIndexes() {
+		if !slices.ContainsFunc(before, func(b schema.Index) bool { return b.Suffix == i.Suffix }) {
 			version++
 			p.addIndexStep(version, name, p.addIndex(&i))
 		}
@@ -157,9 +160,9 @@ func (p *plan) addColumns(version int, roles ...Role) {
 // names that the steps give them, so that later steps recognize them.
 func (p *plan) markBaseline() {
 	statements := p.dialect.Create(&p.current)
-	indexes := p.current.allIndexes()
+	indexes := p.current.AllIndexes()
 	for n, usual := range indexes {
-		if reshaped := p.current.reshaped(usual); reshaped != nil {
+		if reshaped := p.current.Reshaped(usual); reshaped != nil {
 			replaceAll(statements, p.dialect.IndexName(p.table, &usual), p.dialect.IndexName(p.table, reshaped))
 			indexes[n] = *reshaped
 		}

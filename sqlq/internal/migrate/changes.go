@@ -1,10 +1,11 @@
-package schema
+package migrate
 
 import (
 	"fmt"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file writes the SQL that creates and drops one table, column or index, in its plain and its
@@ -15,31 +16,31 @@ import (
 // of an earlier run from an application's column of the same name.
 type ColumnMarker interface {
 	// RejectUnmarkedColumn fails if the column of a role exists without the mark.
-	RejectUnmarkedColumn(t *Table, r Role) []string
+	RejectUnmarkedColumn(t *schema.Table, r schema.Role) []string
 	// AddMarkedColumn adds the column and its mark atomically, unless the marked column exists.
-	AddMarkedColumn(t *Table, r Role) []string
+	AddMarkedColumn(t *schema.Table, r schema.Role) []string
 	// RemoveColumn drops the column of a role. It does nothing if the column is missing.
-	RemoveColumn(t *Table, r Role) []string
+	RemoveColumn(t *schema.Table, r schema.Role) []string
 }
 
 // IndexRepairer is for a database in which an interrupted build leaves an invalid index. Its
 // statements do nothing if the index is valid or missing.
 type IndexRepairer interface {
 	// DropInvalidIndex returns a statement that drops the index.
-	DropInvalidIndex(t *Table, i *Index) string
+	DropInvalidIndex(t *schema.Table, i *schema.Index) string
 	// VerifyIndex returns a statement that rebuilds the index in a transaction. If that would block
 	// writers for long, it fails and names the fix.
-	VerifyIndex(t *Table, i *Index) string
+	VerifyIndex(t *schema.Table, i *schema.Index) string
 }
 
-func columnObject(t *Table, r Role) string { return "column " + t.ColumnName(r) }
+func columnObject(t *schema.Table, r schema.Role) string { return "column " + t.ColumnName(r) }
 
-func indexObject(i *Index) string { return "index " + i.Suffix }
+func indexObject(i *schema.Index) string { return "index " + i.Suffix }
 
 // objectsOf returns the objects of a table that has these indexes.
-func objectsOf(t *Table, indexes []Index) []string {
+func objectsOf(t *schema.Table, indexes []schema.Index) []string {
 	all := []string{migration.TableObject}
-	for _, r := range Roles() {
+	for _, r := range schema.Roles() {
 		if t.ColumnName(r) != "" {
 			all = append(all, columnObject(t, r))
 		}
@@ -54,14 +55,14 @@ func objectsOf(t *Table, indexes []Index) []string {
 // names are qualified, because SQLite reads an unknown quoted name as a string.
 func (p *plan) requireColumns() string {
 	var columns []string
-	for _, name := range p.current.namedColumns() {
+	for _, name := range namedColumns(&p.current) {
 		columns = append(columns, "t."+p.dialect.Quote(name))
 	}
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE 1 = 0", strings.Join(columns, ", "), p.quotedTable())
 }
 
 // checkColumn returns the change that fails if the application has a column with the role's name.
-func (p *plan) checkColumn(r Role) migration.Change {
+func (p *plan) checkColumn(r schema.Role) migration.Change {
 	c := migration.Change{Object: columnObject(p.table, r)}
 	if ddl, ok := p.dialect.(ColumnMarker); ok {
 		c.Resumable.Up = ddl.RejectUnmarkedColumn(p.table, r)
@@ -71,7 +72,7 @@ func (p *plan) checkColumn(r Role) migration.Change {
 
 // addColumn returns the change that adds the column of a role. Its Down also drops an unmarked column,
 // because CreateTable, a baseline and the plain SQL write no mark.
-func (p *plan) addColumn(r Role) migration.Change {
+func (p *plan) addColumn(r schema.Role) migration.Change {
 	t := p.table
 	d := p.dialect
 	drop := fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", p.quotedTable(), d.Quote(t.ColumnName(r)))
@@ -85,7 +86,7 @@ func (p *plan) addColumn(r Role) migration.Change {
 
 // ensureColumns returns changes that add the table's columns for the roles unless they exist. They
 // are not reverted.
-func (p *plan) ensureColumns(roles ...Role) []migration.Change {
+func (p *plan) ensureColumns(roles ...schema.Role) []migration.Change {
 	var all []migration.Change
 	for _, r := range roles {
 		if p.table.ColumnName(r) == "" {
@@ -98,32 +99,32 @@ func (p *plan) ensureColumns(roles ...Role) []migration.Change {
 }
 
 // tuneForRecord returns the change of storage settings. It belongs to the owner of FinalState.
-func (p *plan) tuneForRecord(tuner RecordTuner) migration.Change {
+func (p *plan) tuneForRecord(tuner schema.RecordTuner) migration.Change {
 	up, down := tuner.TuneForRecord(p.table)
 	script := migration.Script{Up: []string{up}, Down: []string{down}}
-	return migration.Change{Object: columnObject(p.table, RoleFinalState), Plain: script, Resumable: script}
+	return migration.Change{Object: columnObject(p.table, schema.RoleFinalState), Plain: script, Resumable: script}
 }
 
 // indexChange is a change that builds an index.
 type indexChange struct {
 	migration.Change
-	index *Index
+	index *schema.Index
 	alone bool // it cannot run in a transaction
 }
 
 // addIndex returns the change that builds an index on a new column.
-func (p *plan) addIndex(i *Index) indexChange {
-	add, alone := p.dialect.AddIndex(p.table.assumed(p.dialect), i)
+func (p *plan) addIndex(i *schema.Index) indexChange {
+	add, alone := p.dialect.AddIndex(p.table.Assumed(p.dialect), i)
 	plain := migration.Script{Up: []string{add}, Down: p.dropIndex(i)}
 	return indexChange{migration.Change{Object: indexObject(i), Plain: plain, Resumable: p.ownIndex(i).Resumable}, i, alone}
 }
 
 // ensureIndex returns a change that builds an index unless it exists. Its Down drops only the remains
 // of an interrupted build.
-func (p *plan) ensureIndex(i *Index) indexChange {
+func (p *plan) ensureIndex(i *schema.Index) indexChange {
 	t := p.table
 	d := p.dialect
-	build, alone := d.EnsureIndex(t.assumed(d), i)
+	build, alone := d.EnsureIndex(t.Assumed(d), i)
 	script := migration.Script{Up: build}
 	c := migration.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: p.removeIndex(i)}
 	if repairer, ok := d.(IndexRepairer); ok {
@@ -134,7 +135,7 @@ func (p *plan) ensureIndex(i *Index) indexChange {
 }
 
 // ownIndex is like ensureIndex, but its Down drops the index.
-func (p *plan) ownIndex(i *Index) indexChange {
+func (p *plan) ownIndex(i *schema.Index) indexChange {
 	c := p.ensureIndex(i)
 	c.Plain.Down = p.dropIndex(i)
 	c.Resumable.Down = c.Undo
@@ -142,7 +143,7 @@ func (p *plan) ownIndex(i *Index) indexChange {
 }
 
 // dropIndex returns the plain statements that drop an index of the table.
-func (p *plan) dropIndex(i *Index) []string {
+func (p *plan) dropIndex(i *schema.Index) []string {
 	if g, ok := p.dialect.(IndexGuard); ok {
 		return g.RemoveOwnIndex(p.table, i)
 	}
@@ -150,7 +151,7 @@ func (p *plan) dropIndex(i *Index) []string {
 }
 
 // removeIndex is like dropIndex, for an index that may be missing.
-func (p *plan) removeIndex(i *Index) []string {
+func (p *plan) removeIndex(i *schema.Index) []string {
 	if g, ok := p.dialect.(IndexGuard); ok {
 		return g.RemoveOwnIndex(p.table, i)
 	}

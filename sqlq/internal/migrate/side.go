@@ -1,4 +1,4 @@
-package schema
+package migrate
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file adds columns to a table whose columns have no roles.
@@ -19,12 +20,12 @@ type AddedColumn struct{ Name, Definition string }
 // column takes a statement, and their migration relies on the transaction of the migration tool.
 type ColumnsAlterer interface {
 	// IfColumn returns statements that run alter if the table has the column, or with !exists if it does not.
-	IfColumn(t *Table, column string, exists bool, alter string) []string
+	IfColumn(t *schema.Table, column string, exists bool, alter string) []string
 }
 
 // ExtendedMigrations returns the migration numbered first, which runs g.Create, and the one numbered second,
 // which adds g.Added. what names the second.
-func (g *Target) ExtendedMigrations(d Dialect, first, second int, what string) sqlq.Migrations {
+func (g *Target) ExtendedMigrations(d schema.Dialect, first, second int, what string) sqlq.Migrations {
 	p := &plan{dialect: d, table: &g.Table, target: g, firstColumns: g.Columns, objects: []string{migration.TableObject}}
 	creation := p.creationStep(first, "", []string{g.Create})
 	creation.Name = g.Table.Name
@@ -49,13 +50,13 @@ func (g *Target) ExtendedMigrations(d Dialect, first, second int, what string) s
 }
 
 // alterColumns returns the script that adds and drops the columns. The first shows whether that is done.
-func alterColumns(d Dialect, t *Table, columns []AddedColumn) (script migration.Script) {
+func alterColumns(d schema.Dialect, t *schema.Table, columns []AddedColumn) (script migration.Script) {
 	var add, drop []string
 	for _, c := range columns {
 		add = append(add, "ADD COLUMN "+c.Name+" "+c.Definition)
 		drop = append(drop, "DROP COLUMN "+c.Name)
 	}
-	alter := "ALTER TABLE " + QuotedName(d, t.Schema, t.Name) + " "
+	alter := "ALTER TABLE " + schema.QuotedName(d, t.Schema, t.Name) + " "
 	if server, ok := d.(ColumnsAlterer); ok && len(columns) > 0 {
 		script.Up = server.IfColumn(t, columns[0].Name, false, alter+strings.Join(add, ", "))
 		script.Down = server.IfColumn(t, columns[0].Name, true, alter+strings.Join(drop, ", "))
@@ -69,8 +70,8 @@ func alterColumns(d Dialect, t *Table, columns []AddedColumn) (script migration.
 }
 
 // MissingColumns returns those of the columns that were not found.
-func MissingColumns(columns []AddedColumn, found []Column) []AddedColumn {
+func MissingColumns(columns []AddedColumn, found []schema.Column) []AddedColumn {
 	return slices.DeleteFunc(slices.Clone(columns), func(added AddedColumn) bool {
-		return slices.ContainsFunc(found, func(c Column) bool { return strings.EqualFold(c.Name, added.Name) })
+		return slices.ContainsFunc(found, func(c schema.Column) bool { return strings.EqualFold(c.Name, added.Name) })
 	})
 }

@@ -1,14 +1,14 @@
-package schema
+package migrate
 
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file decides from the catalog what Migrate has to add to a table. Columns get the marks, and
@@ -19,11 +19,11 @@ import (
 type ServerMigrator interface {
 	ColumnMarker
 	// IsMarked reports whether AddMarkedColumn has added the column of a role.
-	IsMarked(ctx context.Context, ex driver.Execer, t *Table, r Role) (bool, error)
+	IsMarked(ctx context.Context, ex driver.Execer, t *schema.Table, r schema.Role) (bool, error)
 	// TryMigration runs work under the table's migration lock, or returns false if another session
 	// has that lock. It keeps the lock until work returns, even if a statement fails. A statement that
 	// others queue behind waits for at most a second. With alone, work runs outside a transaction.
-	TryMigration(ctx context.Context, db driver.DB, t *Table, alone bool, work func(driver.Execer) error) (bool, error)
+	TryMigration(ctx context.Context, db driver.DB, t *schema.Table, alone bool, work func(driver.Execer) error) (bool, error)
 }
 
 // CatalogErrors is for a database whose catalog queries can fail while another session alters the
@@ -36,7 +36,7 @@ type CatalogErrors interface {
 // Target describes a table as its last migration leaves it.
 type Target struct {
 	Dialect string // the name of the dialect that the migrations are for
-	Table   Table
+	Table   schema.Table
 	// Columns lists the first columns of a table that is never altered, except to gain Added.
 	Columns []string
 	Added   []AddedColumn
@@ -55,7 +55,7 @@ func (g *Target) Source() string { return fmt.Sprintf("%s: table %q", g.Dialect,
 
 // TableChanges returns the statements that create the table or add its missing columns. It returns a
 // ConfigError if another kind of table has the name.
-func (g *Target) TableChanges(ctx context.Context, d Dialect, ex driver.Execer) ([]string, error) {
+func (g *Target) TableChanges(ctx context.Context, d schema.Dialect, ex driver.Execer) ([]string, error) {
 	t := g.Table
 	if t.Schema == "" && g.Beside != "" {
 		var err error
@@ -73,27 +73,27 @@ func (g *Target) TableChanges(ctx context.Context, d Dialect, ex driver.Execer) 
 		return g.additions(ctx, d, ex, found)
 	}
 	for _, name := range g.Columns {
-		if !slices.ContainsFunc(found, func(c Column) bool { return strings.EqualFold(c.Name, name) }) {
-			return nil, g.foreign(fmt.Sprintf("it has no column %q, only %s", name, columnNames(found)))
+		if !slices.ContainsFunc(found, func(c schema.Column) bool { return strings.EqualFold(c.Name, name) }) {
+			return nil, g.foreign(fmt.Sprintf("it has no column %q, only %s", name, schema.ColumnNames(found)))
 		}
 	}
 	return alterColumns(d, &t, MissingColumns(g.Added, found)).Up, nil
 }
 
 func (g *Target) foreign(evidence string) error {
-	return ConfigError(g.Source(), "Name", "a different table already has this name: "+evidence,
-		OtherNameFix+"; if it is the right table, correct its column names")
+	return schema.ConfigError(g.Source(), "Name", "a different table already has this name: "+evidence,
+		schema.OtherNameFix+"; if it is the right table, correct its column names")
 }
 
 // creation returns the statements that create t, which is the target's table in its final schema.
-func (g *Target) creation(ctx context.Context, d Dialect, ex driver.Execer, t Table) ([]string, error) {
+func (g *Target) creation(ctx context.Context, d schema.Dialect, ex driver.Execer, t schema.Table) ([]string, error) {
 	if g.Create != "" {
-		written := QuotedName(d, g.Table.Schema, t.Name)
-		create := strings.Replace(g.Create, written, QuotedName(d, t.Schema, t.Name), 1)
+		written := schema.QuotedName(d, g.Table.Schema, t.Name)
+		create := strings.Replace(g.Create, written, schema.QuotedName(d, t.Schema, t.Name), 1)
 		return append([]string{create}, alterColumns(d, &t, g.Added).Up...), nil
 	}
 	if g.Columns != nil {
-		return Inspector{Dialect: d}.CreateStatements(ctx, ex, &t)
+		return schema.Inspector{Dialect: d}.CreateStatements(ctx, ex, &t)
 	}
 	if g.Records != nil {
 		records, err := d.Found(ctx, ex, g.Records.Schema, g.Records.Name)
@@ -103,7 +103,7 @@ func (g *Target) creation(ctx context.Context, d Dialect, ex driver.Execer, t Ta
 		t.IDType = IDTypeOf(records, g.Records.ID)
 	}
 	all := d.Create(&t)
-	for _, usual := range t.allIndexes() {
+	for _, usual := range t.AllIndexes() {
 		i, err := g.finalIndex(ctx, d, ex, usual)
 		if err != nil {
 			return nil, err
@@ -115,10 +115,10 @@ func (g *Target) creation(ctx context.Context, d Dialect, ex driver.Execer, t Ta
 
 // IDTypeOf returns the IDType of a table whose ids are copied from the column id. It is empty for
 // integers.
-func IDTypeOf(columns []Column, id string) string {
-	c := byName(columns)[id]
+func IDTypeOf(columns []schema.Column, id string) string {
+	c := schema.ByName(columns)[id]
 	switch {
-	case c.Kind == KindInteger:
+	case c.Kind == schema.KindInteger:
 		return ""
 	case c.Length > 0:
 		return fmt.Sprintf("%s(%d)", c.Type, c.Length)
@@ -127,7 +127,7 @@ func IDTypeOf(columns []Column, id string) string {
 }
 
 // additions validates an existing table, and returns the statements that add its missing columns.
-func (g *Target) additions(ctx context.Context, d Dialect, ex driver.Execer, found []Column) ([]string, error) {
+func (g *Target) additions(ctx context.Context, d schema.Dialect, ex driver.Execer, found []schema.Column) ([]string, error) {
 	t := &g.Table
 	missing, err := g.missingRoles(ctx, d, ex, found)
 	if err != nil {
@@ -143,7 +143,7 @@ func (g *Target) additions(ctx context.Context, d Dialect, ex driver.Execer, fou
 	p := newPlan(t, d)
 	for _, r := range missing {
 		all = append(all, p.addColumn(r).Resumable.Up...)
-		if tuner, ok := d.(RecordTuner); ok && r == RoleFinalState {
+		if tuner, ok := d.(schema.RecordTuner); ok && r == schema.RoleFinalState {
 			all = append(all, p.tuneForRecord(tuner).Resumable.Up...)
 		}
 	}
@@ -151,30 +151,30 @@ func (g *Target) additions(ctx context.Context, d Dialect, ex driver.Execer, fou
 }
 
 // missingRoles returns the roles whose columns migrations still have to add, and validates the others.
-func (g *Target) missingRoles(ctx context.Context, d Dialect, ex driver.Execer, found []Column) ([]Role, error) {
-	later := []Role{RolePriority, RoleProcessedAt}
-	for _, added := range addedColumns {
-		later = append(later, added.role)
+func (g *Target) missingRoles(ctx context.Context, d schema.Dialect, ex driver.Execer, found []schema.Column) ([]schema.Role, error) {
+	later := []schema.Role{schema.RolePriority, schema.RoleProcessedAt}
+	for _, added := range schema.AddedRoles {
+		later = append(later, added.Role)
 	}
-	columns := byName(found)
+	columns := schema.ByName(found)
 	existing := g.Table
-	var missing []Role
-	for _, r := range Roles() {
+	var missing []schema.Role
+	for _, r := range schema.Roles() {
 		name := g.Table.ColumnName(r)
 		if _, ok := columns[name]; ok || name == "" {
 			continue
 		}
 		if !slices.Contains(later, r) {
-			return nil, g.foreign(fmt.Sprintf("it has no column %q, only %s", name, columnNames(found)))
+			return nil, g.foreign(fmt.Sprintf("it has no column %q, only %s", name, schema.ColumnNames(found)))
 		}
 		missing = append(missing, r)
-		existing.drop(r)
+		existing.SetColumnName(r, "")
 	}
-	l, err := LoadLayout(ctx, ex, d, existing, g.Source())
+	l, err := schema.LoadLayout(ctx, ex, d, existing, g.Source())
 	if err != nil {
 		return nil, err
 	}
-	if name := UnmappedColumn(l); name != "" {
+	if name := schema.UnmappedColumn(l); name != "" {
 		return nil, g.foreign(fmt.Sprintf("its column %q has no default, and settle does not fill it", name))
 	}
 	return missing, nil
@@ -182,13 +182,13 @@ func (g *Target) missingRoles(ctx context.Context, d Dialect, ex driver.Execer, 
 
 // rejectApplicationColumns fails if a table without the job record has a column such as result that no
 // migration has added. Workers would overwrite its values.
-func (g *Target) rejectApplicationColumns(ctx context.Context, d Dialect, ex driver.Execer, missing []Role) error {
-	if !slices.ContainsFunc(recordRoles, func(r Role) bool { return slices.Contains(missing, r) }) {
+func (g *Target) rejectApplicationColumns(ctx context.Context, d schema.Dialect, ex driver.Execer, missing []schema.Role) error {
+	if !slices.ContainsFunc(schema.RecordRoles, func(r schema.Role) bool { return slices.Contains(missing, r) }) {
 		return nil
 	}
-	for _, r := range Roles() {
+	for _, r := range schema.Roles() {
 		name := g.Table.ColumnName(r)
-		if r < RoleFinalState || name == "" || slices.Contains(missing, r) {
+		if r < schema.RoleFinalState || name == "" || slices.Contains(missing, r) {
 			continue
 		}
 		marked, err := g.isMarked(ctx, d, ex, r)
@@ -196,7 +196,7 @@ func (g *Target) rejectApplicationColumns(ctx context.Context, d Dialect, ex dri
 			return err
 		}
 		if !marked {
-			return ConfigError(g.Source(), r.String(), fmt.Sprintf("column %q already exists, and no migration added it", name),
+			return schema.ConfigError(g.Source(), r.String(), fmt.Sprintf("column %q already exists, and no migration added it", name),
 				"if it is your application's, rename it or choose another name in sqlq.Table; otherwise run the SQL that Diff returns")
 		}
 	}
@@ -205,18 +205,18 @@ func (g *Target) rejectApplicationColumns(ctx context.Context, d Dialect, ex dri
 
 // unfinishedColumn returns the statement that sets the default of CreatedAt, if a run was interrupted
 // just after it added that column. No other added column takes two statements.
-func (g *Target) unfinishedColumn(ctx context.Context, d Dialect, ex driver.Execer, found []Column) ([]string, error) {
-	if c, ok := byName(found)[g.Table.CreatedAt]; !ok || c.Default {
+func (g *Target) unfinishedColumn(ctx context.Context, d schema.Dialect, ex driver.Execer, found []schema.Column) ([]string, error) {
+	if c, ok := schema.ByName(found)[g.Table.CreatedAt]; !ok || c.Default {
 		return nil, nil
 	}
-	marked, err := g.isMarked(ctx, d, ex, RoleCreatedAt)
+	marked, err := g.isMarked(ctx, d, ex, schema.RoleCreatedAt)
 	if err != nil || !marked {
 		return nil, err
 	}
-	return d.AddColumn(&g.Table, RoleCreatedAt)[1:], nil
+	return d.AddColumn(&g.Table, schema.RoleCreatedAt)[1:], nil
 }
 
-func (g *Target) isMarked(ctx context.Context, d Dialect, ex driver.Execer, r Role) (bool, error) {
+func (g *Target) isMarked(ctx context.Context, d schema.Dialect, ex driver.Execer, r schema.Role) (bool, error) {
 	server, ok := d.(ServerMigrator)
 	if !ok {
 		return false, nil
@@ -226,11 +226,11 @@ func (g *Target) isMarked(ctx context.Context, d Dialect, ex driver.Execer, r Ro
 
 // finalIndex returns an index under the name that the migrations give it, numbered if another table
 // has taken that name.
-func (g *Target) finalIndex(ctx context.Context, d Dialect, ex driver.Execer, i Index) (*Index, error) {
-	if reshaped := g.Table.reshaped(i); reshaped != nil {
+func (g *Target) finalIndex(ctx context.Context, d schema.Dialect, ex driver.Execer, i schema.Index) (*schema.Index, error) {
+	if reshaped := g.Table.Reshaped(i); reshaped != nil {
 		i = *reshaped
 	}
-	return Inspector{Dialect: d}.named(ctx, ex, &g.Table, i)
+	return schema.Inspector{Dialect: d}.FreeName(ctx, ex, &g.Table, i)
 }
 
 // IndexBuild is an index that a table lacks.
@@ -238,18 +238,18 @@ type IndexBuild struct {
 	Name          string
 	NoTransaction bool // it cannot be built in a transaction
 
-	table *Table
-	index *Index
+	table *schema.Table
+	index *schema.Index
 	build string
 }
 
 // MissingIndexes returns the indexes that are missing or invalid. The table must have all its columns.
-func (g *Target) MissingIndexes(ctx context.Context, d Dialect, db driver.DB) ([]IndexBuild, error) {
+func (g *Target) MissingIndexes(ctx context.Context, d schema.Dialect, db driver.DB) ([]IndexBuild, error) {
 	if g.Columns != nil {
 		return nil, nil
 	}
 	var all []IndexBuild
-	for _, usual := range g.Table.allIndexes() {
+	for _, usual := range g.Table.AllIndexes() {
 		i, err := g.finalIndex(ctx, d, db, usual)
 		if err != nil {
 			return nil, err
@@ -267,7 +267,7 @@ func (g *Target) MissingIndexes(ctx context.Context, d Dialect, db driver.DB) ([
 
 // buildStatement returns the result of Dialect.AddIndex, or "" if the table has a valid index with the
 // name or the definition of i.
-func (g *Target) buildStatement(ctx context.Context, d Dialect, db driver.DB, i *Index) (text string, alone bool, err error) {
+func (g *Target) buildStatement(ctx context.Context, d schema.Dialect, db driver.DB, i *schema.Index) (text string, alone bool, err error) {
 	t := &g.Table
 	exists, valid, err := d.IndexState(ctx, db, t, i)
 	if err != nil || valid {
@@ -277,8 +277,7 @@ func (g *Target) buildStatement(ctx context.Context, d Dialect, db driver.DB, i 
 	if err != nil {
 		return "", false, err
 	}
-	l := t.assumed(d)
-	maps.Copy(l.found, byName(found))
+	l := t.Assumed(d, found...)
 	served := false
 	switch {
 	case exists: // an invalid index slows writes down, so it is replaced in any case
@@ -296,7 +295,7 @@ func (g *Target) buildStatement(ctx context.Context, d Dialect, db driver.DB, i 
 
 // Changes returns the statements that build the index, or none if another process has built it. The
 // caller holds the migration lock, so an invalid index is the remains of an interrupted build.
-func (b *IndexBuild) Changes(ctx context.Context, d Dialect, ex driver.Execer) ([]string, error) {
+func (b *IndexBuild) Changes(ctx context.Context, d schema.Dialect, ex driver.Execer) ([]string, error) {
 	exists, valid, err := d.IndexState(ctx, ex, b.table, b.index)
 	switch {
 	case err != nil || valid:
