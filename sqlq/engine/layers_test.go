@@ -25,7 +25,7 @@ func imports(t *testing.T, dir string) []string {
 }
 
 // helpers are the packages in sqlq/internal that belong to no layer. Every package below sqlq may import them.
-var helpers = []string{"admission", "connlimit", "gather", "migration", "purgepass", "replay"}
+var helpers = []string{"admission", "connlimit", "gather", "keylookup", "migration", "purgepass", "replay"}
 
 // isHelper reports whether path is one of the helpers, or a package in the root's internal directory.
 func isHelper(path string) bool {

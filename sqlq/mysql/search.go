@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/keylookup"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

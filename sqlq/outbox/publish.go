@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/exacttype"
-	"github.com/settlemq/settle/sqlq/internal/dispatch"
+	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
 // This file makes the calls of the publisher. Package dispatch decides which, and what their results mean.

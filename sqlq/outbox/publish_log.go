@@ -4,7 +4,7 @@ import (
 	"log/slog"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/internal/dispatch"
+	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
 // reportFailures logs the records that were not sent: one line per reason, with a count. It also reports an

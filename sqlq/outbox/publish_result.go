@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/missing"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/internal/dispatch"
+	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
 // classify classifies the publish error of one message.

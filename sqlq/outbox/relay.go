@@ -16,8 +16,8 @@ import (
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/dispatch"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
 // Done selects when a record is finished. It has no default, because the right value depends on the

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/internal/dispatch"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
 // This file translates the dispatcher's verdicts into those of the side table.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/keylookup"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

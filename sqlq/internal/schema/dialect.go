@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/keylookup"
 )
 
 // Dialect provides the SQL and the capabilities of one database. SQL that it returns may use named

@@ -13,8 +13,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/keylookup"
 )
 
 // fieldHeaders names the message fields that are stored in the headers column.
