@@ -61,7 +61,7 @@ type wantedIDs struct {
 // hidesIDs reports whether the database generates ids that it cannot report.
 func hidesIDs(l *schema.Layout) bool {
 	c := l.Column(schema.RoleID)
-	return !c.ReadOnly && c.Kind != KindInteger && !schema.DialectOf(l).ReturnsID(c)
+	return !c.ReadOnly && c.Kind != schema.KindInteger && !schema.DialectOf(l).ReturnsID(c)
 }
 
 // identifyRow gives a row an id if the database would hide it.

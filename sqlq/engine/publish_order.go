@@ -12,14 +12,14 @@ import (
 // after the last of those times.
 
 // spacesRows reports whether only due times can keep the table's rows in order.
-func spacesRows(l *schema.Layout) bool { return l.Column(schema.RoleID).Kind != KindInteger }
+func spacesRows(l *schema.Layout) bool { return l.Column(schema.RoleID).Kind != schema.KindInteger }
 
 // dueTime returns the expression for the due time of a new row.
 func dueTime(l *schema.Layout) string {
 	if d, ok := schema.DialectOf(l).(schema.StatementClock); ok && spacesRows(l) {
-		return d.LaterThanStatement(l.Column(RoleRetryAfter), ":delay")
+		return d.LaterThanStatement(l.Column(schema.RoleRetryAfter), ":delay")
 	}
-	return schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay")
+	return schema.DialectOf(l).Later(l.Column(schema.RoleRetryAfter), ":delay")
 }
 
 // stamp sets each row's time, for a dialect that uses the process clock. That clock may not have

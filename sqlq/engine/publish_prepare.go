@@ -101,7 +101,7 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 		in.rules.LockTimeout = ""
 	}
 	for r := range in.columns {
-		in.columns[r] = l.Column(Role(r))
+		in.columns[r] = l.Column(schema.Role(r))
 	}
 	for i, withID := range []bool{false, true} {
 		if in.plain[i][0], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, false).Row()); err != nil {
@@ -128,7 +128,7 @@ func (q *Queue) forget() {
 // newInsertion returns the insertion of a message's row. expires adds the expiry column.
 func newInsertion(l *schema.Layout, withID, expires bool) *schema.Insertion {
 	row := &schema.Insertion{Into: l.Ref()}
-	add := func(r Role, expr string) {
+	add := func(r schema.Role, expr string) {
 		if l.Has(r) && !l.Column(r).ReadOnly {
 			row.Add(l.Q(r), expr)
 		}
@@ -138,8 +138,8 @@ func newInsertion(l *schema.Layout, withID, expires bool) *schema.Insertion {
 	}
 	add(schema.RoleGroup, l.In(schema.RoleGroup, ":group"))
 	add(schema.RoleAttempt, "1")
-	if l.Has(RoleRetryAfter) {
-		add(RoleRetryAfter, dueTime(l))
+	if l.Has(schema.RoleRetryAfter) {
+		add(schema.RoleRetryAfter, dueTime(l))
 	}
 	if expires {
 		add(schema.RoleExpiresAt, schema.DialectOf(l).Later(l.Column(schema.RoleExpiresAt), ":expires"))

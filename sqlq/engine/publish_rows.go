@@ -73,7 +73,7 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		database.WarnOfIgnoredPriority(q.db, l)
 	}
 	if m.Delay > 0 {
-		if !l.Has(RoleRetryAfter) {
+		if !l.Has(schema.RoleRetryAfter) {
 			return v, errors.New("Message.Delay is set, but the table has no RetryAfter column")
 		}
 		v.Delay = schema.Micros(m.Delay)
@@ -139,7 +139,7 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	v.Payload = schema.DialectOf(l).Body(in.columns[schema.RolePayload], m.Body)
 	for _, part := range [...]struct {
 		what  string
-		role  Role
+		role  schema.Role
 		value any
 	}{
 		{"To", schema.RoleGroup, v.Group}, {"Key", schema.RoleKey, v.Key}, {"ID", schema.RoleID, v.ID}, {"Headers", schema.RoleHeaders, v.Headers}, {"Priority", schema.RolePriority, v.Priority}, {"Body", schema.RolePayload, v.Payload},

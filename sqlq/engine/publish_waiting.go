@@ -99,13 +99,13 @@ func waitingCondition(l *schema.Layout, prefix string, clearsSteps bool) string 
 	if l.Has(schema.RoleExpiresAt) {
 		all = append(all, "NOT "+schema.Expired(l, prefix))
 	}
-	if l.Has(RoleProcessedAt) {
-		all = append(all, prefix+l.Q(RoleProcessedAt)+" IS NULL")
+	if l.Has(schema.RoleProcessedAt) {
+		all = append(all, prefix+l.Q(schema.RoleProcessedAt)+" IS NULL")
 	}
 	if l.Has(schema.RoleAttempt) {
 		idle := fmt.Sprintf("COALESCE(%s%s, 1) <= 1", prefix, l.Q(schema.RoleAttempt))
-		if l.Has(RoleLockedUntil) && l.Has(RoleRetryAfter) { // without a lease, Reschedule can delay a running row
-			idle += fmt.Sprintf(" OR %s%s > %s", prefix, l.Q(RoleRetryAfter), schema.DialectOf(l).Now(l.Column(RoleRetryAfter)))
+		if l.Has(schema.RoleLockedUntil) && l.Has(schema.RoleRetryAfter) { // without a lease, Reschedule can delay a running row
+			idle += fmt.Sprintf(" OR %s%s > %s", prefix, l.Q(schema.RoleRetryAfter), schema.DialectOf(l).Now(l.Column(schema.RoleRetryAfter)))
 		}
 		all = append(all, "("+idle+inPlace+")")
 	}
@@ -124,33 +124,33 @@ func replacement(l *schema.Layout, clearsSteps bool) string {
 		row.Values = slices.Delete(row.Values, i, i+1)
 	}
 	created := l.Column(schema.RoleCreatedAt)
-	due := l.Column(RoleRetryAfter)
+	due := l.Column(schema.RoleRetryAfter)
 	if l.Has(schema.RoleCreatedAt) && created.Default && !created.ReadOnly {
 		row.Add(l.Q(schema.RoleCreatedAt), d.Now(created))
 	}
-	keep := func(r Role, condition string) {
+	keep := func(r schema.Role, condition string) {
 		if i := slices.Index(row.Columns, l.Q(r)); i >= 0 {
 			row.Values[i] = fmt.Sprintf("CASE WHEN %s THEN t.%s ELSE %s END", condition, l.Q(r), row.Values[i])
 		}
 	}
-	if l.Has(RoleRetryAfter) {
-		stays := fmt.Sprintf("t.%s <= %s", l.Q(RoleRetryAfter), d.Now(due))
+	if l.Has(schema.RoleRetryAfter) {
+		stays := fmt.Sprintf("t.%s <= %s", l.Q(schema.RoleRetryAfter), d.Now(due))
 		if l.Has(schema.RoleCreatedAt) {
 			cutoff := d.Later(created, ":cutoff")
-			stays += fmt.Sprintf(" OR t.%s < %s AND t.%s <= %s", l.Q(schema.RoleCreatedAt), cutoff, l.Q(RoleRetryAfter), d.Later(due, ":delay"))
+			stays += fmt.Sprintf(" OR t.%s < %s AND t.%s <= %s", l.Q(schema.RoleCreatedAt), cutoff, l.Q(schema.RoleRetryAfter), d.Later(due, ":delay"))
 			sameBurst := "(" + cutoff + ") IS NOT NULL"
 			if clearsSteps {
 				sameBurst += " AND t." + l.Q(schema.RoleSteps) + " IS NULL"
 			}
 			keep(schema.RoleCreatedAt, sameBurst)
 		}
-		keep(RoleRetryAfter, stays)
+		keep(schema.RoleRetryAfter, stays)
 	}
 	if l.Has(schema.RoleCause) && (!l.Column(schema.RoleCause).NotNull || schema.CanMark(l)) && !slices.Contains(row.Columns, l.Q(schema.RoleCause)) {
 		row.Add(l.Q(schema.RoleCause), l.Value(schema.RoleCause, schema.State{}))
 	}
 	if schema.CanMark(l) { // the row may have waited in place
-		row.Add(l.Q(RoleLockedUntil), "NULL")
+		row.Add(l.Q(schema.RoleLockedUntil), "NULL")
 	}
 	if l.Has(schema.RoleSnoozes) {
 		row.Add(l.Q(schema.RoleSnoozes), "0")
