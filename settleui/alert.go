@@ -112,7 +112,7 @@ func (h *handler) queueLink(ctx context.Context, a control.Attention, s summary)
 	case kind == symptom.DeadLetters, kind == symptom.Growing:
 		return h.sectionLink("History", address{View: "history", Queue: a.Queue})
 	case failing && jobs.State == string(sqlq.JobRetrying):
-		jobs.Due = s.isBuiltIn()
+		jobs.Due = true
 		jobs.View = "causes" // it redirects to the list if errors are hidden
 		return pageLink{"Retrying jobs", jobs.String()}
 	case jobs.State != "":

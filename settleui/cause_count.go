@@ -101,6 +101,6 @@ func (q queue) failedJobs(at address) address {
 	to := at.inState(string(sqlq.JobRetrying))
 	to.Source = q.Key
 	to.Final = ""
-	to.Due = q.isBuiltIn()
+	to.Due = true
 	return to
 }

@@ -1,12 +1,10 @@
 package settleui
 
 import (
-	"cmp"
 	"context"
 	"net/http"
 
 	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -26,7 +24,7 @@ type causeRow struct {
 	Text, Example string
 	Count         int
 	Types         []string
-	Job, List     string // the addresses of the example and of all its jobs; List may be empty
+	Job, List     string // the addresses of the example and of all its jobs
 }
 
 func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -48,21 +46,6 @@ func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at
 	h.render(w, statusOf(view.Err), "causes", view)
 }
 
-// listOf returns the address of the jobs with a cause. A custom [sqlq.Browser] may ignore CauseID, so its
-// list also searches for the text of the cause. The address is empty if that is not possible.
-func (v *causesPage) listOf(q queue, c *action.Cause) string {
-	to := v.At
-	to.Cause = c.ID
-	if q.isBuiltIn() {
-		return to.String()
-	}
-	to.Text = cmp.Or(to.Text, reason.Part(reason.Abridge(c.Text, excerptSize, 0)))
-	if to.Text == "" || !v.Sees.All {
-		return ""
-	}
-	return to.String()
-}
-
 // load groups the first jobs of the list.
 func (v *causesPage) load(ctx context.Context, q queue) error {
 	_, err := v.add(func(after string) (failures []action.Failure, next string, err error) {
@@ -73,8 +56,10 @@ func (v *causesPage) load(ctx context.Context, q queue) error {
 		return failures, page.Next, err
 	})
 	for _, c := range v.shown() {
+		list := v.At
+		list.Cause = c.ID
 		v.Rows = append(v.Rows, causeRow{
-			Text: causeText(c), Count: c.Count, Types: cutAll(c.Types), List: v.listOf(q, c),
+			Text: causeText(c), Count: c.Count, Types: cutAll(c.Types), List: list.String(),
 			Example: cut(c.Example, excerptSize), Job: address{Source: q.Key, Job: c.Example}.String(),
 		})
 	}

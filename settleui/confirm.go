@@ -167,7 +167,7 @@ func (c *confirmation) describeSelection(q queue, at address, plan *action.Plan)
 		}
 	}
 	state := at.jobFilter().State
-	if c.Action != runNow && len(at.Picks) == 0 && state != sqlq.JobWaiting && sqlq.JobWaiting.Includes(state) && q.isBuiltIn() {
+	if c.Action != runNow && len(at.Picks) == 0 && state != sqlq.JobWaiting && sqlq.JobWaiting.Includes(state) {
 		to := at.inState(string(sqlq.JobWaiting))
 		to.Ask = at.Ask
 		to.Ticket = string(newTicket())

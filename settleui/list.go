@@ -99,7 +99,7 @@ func (l *list) linkPages(next string) {
 // checkState returns an error if q cannot list the given state.
 func (q queue) checkState(state string) error {
 	switch {
-	case state == string(sqlq.JobWaiting) && q.isBuiltIn():
+	case state == string(sqlq.JobWaiting) && q.jobs != nil:
 	case !slices.Contains(sqlq.JobStates(), sqlq.JobState(state)):
 		return unknownState(state)
 	case q.jobs == nil && state != string(sqlq.JobDead):
@@ -107,10 +107,6 @@ func (q queue) checkState(state string) error {
 	}
 	return nil
 }
-
-// isBuiltIn reports whether q is a table of package sqlq. A custom [sqlq.Browser] may ignore JobWaiting,
-// JobFilter.Failed and JobChange.Once.
-func (q queue) isBuiltIn() bool { return action.IsBuiltIn(q.jobs) }
 
 func unknownState(state string) error {
 	return inputError{fmt.Errorf("unknown state %q: use one of %v", cut(state, excerptSize), sqlq.JobStates())}

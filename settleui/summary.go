@@ -252,7 +252,7 @@ func (t tabs) Letters() string {
 
 // States returns the tabs for the counts of a queue's states. The first one sums up the waiting states.
 func (t tabs) States(counts []count) []count {
-	if !t.Summary.isBuiltIn() {
+	if t.Summary.jobs == nil {
 		return counts
 	}
 	waiting := count{State: string(sqlq.JobWaiting), Address: t.Summary.listOf(sqlq.JobWaiting)}

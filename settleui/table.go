@@ -46,9 +46,9 @@ func (q queue) checkScope(at address) error {
 	switch {
 	case q.whole == nil && at.Since+at.Until+at.Queues != "":
 		return inputError{errors.New("only the list of all queues has filters by time and by queue; open All jobs")}
-	case at.Due && !q.isBuiltIn():
+	case at.Due && q.jobs == nil:
 		return inputError{errors.New("this queue cannot list the failed jobs that are due; open its Retrying tab")}
-	case at.Schedule+at.Stored != "" && q.jobs != nil && (!q.isBuiltIn() || q.jobs.Table().Headers == ""):
+	case at.Schedule+at.Stored != "" && q.jobs != nil && (q.jobs == nil || q.jobs.Table().Headers == ""):
 		return inputError{errors.New("the filter by schedule needs a queue table of package sqlq with a Headers column; use another filter")}
 	case q.whole == nil:
 		return nil

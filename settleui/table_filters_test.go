@@ -1,7 +1,6 @@
 package settleui_test
 
 import (
-	"context"
 	"net/http"
 	"testing"
 	"time"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/settleui"
-	"github.com/settlemq/settle/sqlq"
 )
 
 func TestAllJobs_NarrowsToAPatternOfQueues(t *testing.T) {
@@ -56,28 +54,5 @@ func TestAllJobs_GroupsRetriesAndDeadLettersByCause(t *testing.T) {
 		narrowed := v.open(inTable("state", "retrying", "queues", "*-006")).follow("By cause")
 		assert.Contains(t, narrowed.text(), "1 0 order 48107: timeout")
 		assert.Equal(t, []string{"7"}, narrowed.follow("1").ids())
-	})
-}
-
-// textOnlyBrowser is a custom Browser that was written before JobFilter had CauseID.
-type textOnlyBrowser struct{ sqlq.Browser }
-
-func (b textOnlyBrowser) WithQueue(name string) sqlq.Browser {
-	return textOnlyBrowser{b.Browser.WithQueue(name)}
-}
-
-func (b textOnlyBrowser) Jobs(ctx context.Context, q sqlq.JobQuery) (sqlq.JobPage, error) {
-	q.CauseID = ""
-	return b.Browser.Jobs(ctx, q)
-}
-
-func TestByCause_NarrowsTheListOfACustomBrowser(t *testing.T) {
-	inBubble(t, func(t *testing.T, d *database) {
-		d.publish(3, settle.Message{Delay: time.Hour})
-		_, err := d.SQL().Exec("UPDATE jobs SET attempt = 2, cause = IIF(id = 1, 'mailbox full', 'timeout')")
-		require.NoError(t, err)
-		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{textOnlyBrowser{d.emails}}})
-
-		assert.Equal(t, []string{"1"}, v.open(d.at("view", "causes")).follow("mailbox full").ids())
 	})
 }

@@ -84,7 +84,7 @@ func (q queue) mayResume(b *button) bool {
 		return b != runNow // the jobs may be retrying again
 	}
 	t := q.jobs.Table() // see sqlq.JobChange.Once
-	return q.isBuiltIn() && t.Unique != "" && t.Group != "" && t.RetryAfter != ""
+	return t.Unique != "" && t.Group != "" && t.RetryAfter != ""
 }
 
 // showSubmitted says that a confirmation was submitted before, with its result if this process has it.

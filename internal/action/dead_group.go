@@ -17,15 +17,6 @@ type deadGroup struct {
 	origin       string // may be empty
 }
 
-// IsBuiltIn reports whether b is a queue of package sqlq, or shows a dead-letter group of one.
-func IsBuiltIn(b sqlq.Browser) bool {
-	if g, ok := b.(deadGroup); ok {
-		b = g.Browser
-	}
-	_, ok := b.(Source)
-	return ok
-}
-
 func isFinished(s sqlq.JobState) bool { return s == sqlq.JobCompleted || s == sqlq.JobDead }
 
 // CountJobs implements [sqlq.Browser].
