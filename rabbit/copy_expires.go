@@ -49,7 +49,7 @@ func (m *copyMaker) expires(headers amqp.Table) time.Time {
 	if !present {
 		return time.Time{}
 	}
-	if _, dead := headers[settle.HeaderDeadSource]; dead { // older releases leave the header on dead letters
+	if _, dead := headers[settle.HeaderDeadSource]; dead { // stored dead letters of older releases still have the expiry
 		return time.Time{}
 	}
 	if deaths := list(headers[deathHeader]); len(deaths) > 0 {

@@ -59,7 +59,7 @@ func (p *policy) takeCrashes(d *delivery) int {
 	if !p.countsCrashes {
 		return 0
 	}
-	if text(headers[countQueueHeader]) != p.queue { // forwarded or redriven by an older release
+	if text(headers[countQueueHeader]) != p.queue { // the count of another queue, in a message that an older release moved
 		stored = 0
 	}
 	switch {

@@ -136,7 +136,7 @@ func readAddress(q url.Values) address {
 		a.Final = ""
 	}
 	a.Due = a.Due && a.State == string(sqlq.JobRetrying)
-	if q.Has("reason") && a.isDead() { // a replica of an earlier release names a cause by its text
+	if q.Has("reason") && a.isDead() { // the links of release 23184211 name a cause by its text
 		a.Cause = cmp.Or(a.Cause, reason.RowID(q.Get("reason")))
 	}
 	return a

@@ -114,7 +114,7 @@ func boundFields(s action.Selection, b action.Bounds, t ticket) []figure {
 	return fields
 }
 
-// untilField returns the name of the field for Bounds.Until. Replicas of earlier releases read the same names.
+// untilField returns the name of the field for Bounds.Until. Replicas of release 23184211 read the same names.
 func untilField(s action.Selection) string {
 	if s.DeadLetters != nil {
 		return "before"

@@ -38,7 +38,7 @@ type work struct {
 
 // startWork applies an action to the jobs or dead letters that the address and the form select.
 func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at address, do string) {
-	b, err := q.action(at, strings.TrimSuffix(do, " filtered")) // the forms of earlier releases may add that
+	b, err := q.action(at, strings.TrimSuffix(do, " filtered")) // the forms of release 23184211 may add that
 	var s submission
 	if err == nil {
 		s, err = h.readSubmission(r, q, at, b)
