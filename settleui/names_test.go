@@ -3,6 +3,7 @@ package settleui_test
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -31,8 +32,7 @@ func replicaOf(t *testing.T, queues ...*engine.Queue) *visitor {
 
 // checkLinksIdentifyQueue takes two queues with the same Name. It follows the link to a on one
 // replica, and cancels the job on a replica that registered the queues in reverse order. Only the
-// job in a may be cancelled. It then checks that an older link, which has only the Name, works
-// unless it is ambiguous.
+// job in a may be cancelled. A link with only the Name opens neither.
 func checkLinksIdentifyQueue(t *testing.T, a, b *engine.Queue) {
 	for _, q := range []*engine.Queue{a, b} {
 		require.NoError(t, q.CreateTable(t.Context()))
@@ -46,14 +46,7 @@ func checkLinksIdentifyQueue(t *testing.T, a, b *engine.Queue) {
 		assert.Equal(t, want, n)
 	}
 
-	released := "?" + form("source", b.Name(), "state", "ready").Encode()
-	for _, v := range []*visitor{replicaOf(t, b, b), {t: t, page: settleui.NewStandalone(settleui.Options{Tables: []sqlq.Browser{b}})}} {
-		assert.Equal(t, []string{"1"}, v.open(released).ids())
-	}
-	assert.Equal(t, []string{"1"}, replicaOf(t, b, b).open("?"+form("source", b.Name()+" (2)", "state", "ready").Encode()).ids())
-	ambiguous := replicaOf(t, a, b).open(released)
-	assert.Equal(t, http.StatusNotFound, ambiguous.code)
-	assert.Contains(t, ambiguous.text(), "several queues are named")
+	assert.Equal(t, http.StatusNotFound, replicaOf(t, a, b).open("?"+form("source", b.Name()).Encode()).code)
 }
 
 func TestAddress_IdentifiesTheSchema(t *testing.T) {
@@ -82,7 +75,7 @@ func TestAddress_IdentifiesTheSchema(t *testing.T) {
 		ctl := control.New(db, control.Options{})
 		require.NoError(t, ctl.CreateTable(t.Context()))
 		v := &visitor{t: t, page: settleui.NewStandalone(settleui.Options{Outboxes: boxes, Tables: []sqlq.Browser{queues[1]}, Control: ctl})}
-		assert.Contains(t, v.open("?"+form("source", boxes[0].Name()).Encode()).text(), "several queues are named")
+		assert.Equal(t, http.StatusNotFound, v.open("?"+form("source", boxes[0].Name()).Encode()).code)
 
 		unqualified := db.Queue(sqlq.Standard("jobs", "emails"))
 		require.NoError(t, unqualified.CreateTable(t.Context()))
@@ -90,7 +83,8 @@ func TestAddress_IdentifiesTheSchema(t *testing.T) {
 		rt.Handle(unqualified, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
 		run(t, rt)
 		require.Eventually(t, func() bool { return rt.Ready() == nil }, timeout, tick)
-		assert.Contains(t, v.post("?"+form("source", queues[1].Name()).Encode(), "do", "pause").text(), `if its consumers use "jobs/emails"`)
+		key := fmt.Sprintf("%s, schema %q", queues[1].Name(), queues[1].Table().Schema)
+		assert.Contains(t, v.post("?"+form("source", key).Encode(), "do", "pause").text(), `if its consumers use "jobs/emails"`)
 		assert.Contains(t, v.open("?view=limits&queue=emails").text(), "The closest known name is jobs/emails")
 	})
 }

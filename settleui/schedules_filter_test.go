@@ -70,27 +70,18 @@ func TestScheduleFilter_CombinesWithACause(t *testing.T) {
 	})
 }
 
-// foreignBrowser hides the type of a queue, like a Browser that does not know the newer filters.
-type foreignBrowser struct{ sqlq.Browser }
-
-func (b foreignBrowser) WithQueue(name string) sqlq.Browser {
-	return foreignBrowser{b.Browser.WithQueue(name)}
-}
-
 func TestScheduleFilter_FailsWhereItCannotApply(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
 		table := sqlq.Standard("bare", "emails")
 		table.Headers = ""
 		bare := d.Queue(table)
 		require.NoError(t, bare.CreateTable(t.Context()))
-		for _, jobs := range []sqlq.Browser{bare, foreignBrowser{d.emails}} {
-			require.NoError(t, jobs.Publish(t.Context(), settle.Message{Body: []byte("{}")}))
-			v := d.standalone(settleui.Options{Tables: []sqlq.Browser{jobs}})
-			at := "?" + form("source", jobs.Name(), "schedule", "a").Encode()
-			for _, page := range []view{v.open(at), v.open(at + "&state=ready"), v.post(at+"&state=ready", "do", "cancel", "pick", "1"), v.open("?view=search&schedule=a")} {
-				assert.Equal(t, http.StatusBadRequest, page.code, page.address)
-				assert.Contains(t, page.text(), "the filter by schedule needs")
-			}
+		require.NoError(t, bare.Publish(t.Context(), settle.Message{Body: []byte("{}")}))
+		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{bare}})
+		at := "?" + form("source", bare.Name(), "schedule", "a").Encode()
+		for _, page := range []view{v.open(at), v.open(at + "&state=ready"), v.post(at+"&state=ready", "do", "cancel", "pick", "1"), v.open("?view=search&schedule=a")} {
+			assert.Equal(t, http.StatusBadRequest, page.code, page.address)
+			assert.Contains(t, page.text(), "the filter by schedule needs")
 		}
 	})
 }

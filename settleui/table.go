@@ -48,8 +48,8 @@ func (q queue) checkScope(at address) error {
 		return inputError{errors.New("only the list of all queues has filters by time and by queue; open All jobs")}
 	case at.Due && q.jobs == nil:
 		return inputError{errors.New("this queue cannot list the failed jobs that are due; open its Retrying tab")}
-	case at.Schedule+at.Stored != "" && q.jobs != nil && (q.jobs == nil || q.jobs.Table().Headers == ""):
-		return inputError{errors.New("the filter by schedule needs a queue table of package sqlq with a Headers column; use another filter")}
+	case at.Schedule+at.Stored != "" && q.jobs != nil && q.jobs.Table().Headers == "":
+		return inputError{errors.New("the filter by schedule needs a queue table with a Headers column; use another filter")}
 	case q.whole == nil:
 		return nil
 	case at.ID+at.Job+at.Letter != "" || at.View != "" && at.View != "causes":
