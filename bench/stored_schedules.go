@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -28,13 +29,17 @@ const (
 	storedCall      = 1000 // jobs per call of EnqueueMany
 	storedProbeGap  = 20 * time.Millisecond
 	storedTable     = "bench_schedules"
+	dropStored      = "DROP TABLE IF EXISTS " + storedTable
 )
 
 var storedJob = job.Define[string]("report")
 
 func storedParts() (all []part) {
 	for _, d := range []database{postgresDatabase, mysqlDatabase, mariadbDatabase, sqliteDatabase} {
-		all = append(all, part{name: storedSet + "-" + d.name, set: storedSet, about: d.about, extras: []extra{{"one process", d.storedSchedules}}})
+		all = append(all, part{name: storedSet + "-" + d.name, set: storedSet, about: d.about, extras: []extra{
+			{"one process", d.withStore((*storedBench).measureLoad)},
+			{"sync", d.withStore((*storedBench).measureSync)},
+		}})
 	}
 	return all
 }
@@ -61,26 +66,37 @@ func (q *countingQueue) PublishIn(ctx context.Context, tx engine.Execer, msgs ..
 	return err
 }
 
-func (d database) storedSchedules(ctx context.Context, w *sheet, scale int) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, runLimit)
-	defer cancel()
-	n := max(storedFew, storedCount/scale)
-	t, err := d.create(ctx, jobsTable(), 0)
-	if err != nil {
-		return err
-	}
-	defer t.end()
-	db := t.queue.(schedule.DB)
-	b := &storedBench{queueTable: t, target: &countingQueue{Queue: engine.NewQueue(db.Database(), jobsTable()), done: make(chan struct{})}}
-	b.store = &schedule.Store{DB: db, To: b.target, Table: storedTable}
-	const drop = "DROP TABLE IF EXISTS " + storedTable
-	defer func() { err = errors.Join(err, t.exec(context.WithoutCancel(ctx), drop)) }()
-	for _, statement := range slices.Concat([]string{drop}, b.store.Migrations()[0].Up) {
-		if err := t.exec(ctx, statement); err != nil {
+// withStore returns a measurement that runs on a new store.
+func (d database) withStore(measure func(*storedBench, context.Context, *sheet, int) error) func(context.Context, *sheet, int) error {
+	return func(ctx context.Context, w *sheet, scale int) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, runLimit)
+		defer cancel()
+		t, err := d.create(ctx, jobsTable(), 0)
+		if err != nil {
 			return err
 		}
+		defer t.end()
+		db := t.queue.(schedule.DB)
+		b := &storedBench{queueTable: t, target: &countingQueue{Queue: engine.NewQueue(db.Database(), jobsTable()), done: make(chan struct{})}}
+		b.store = &schedule.Store{DB: db, To: b.target, Table: storedTable}
+		defer func() { err = errors.Join(err, t.exec(context.WithoutCancel(ctx), dropStored)) }()
+		if err := b.recreate(ctx); err != nil {
+			return err
+		}
+		return measure(b, ctx, w, scale)
 	}
+}
 
+// recreate replaces the store's table with an empty one.
+func (b *storedBench) recreate(ctx context.Context) error {
+	if err := b.exec(ctx, dropStored); err != nil {
+		return err
+	}
+	return b.store.DB.Database().Migrate(logs.With(ctx, slog.New(slog.DiscardHandler)), b.store.Migrations())
+}
+
+func (b *storedBench) measureLoad(ctx context.Context, w *sheet, scale int) error {
+	n := max(storedFew, storedCount/scale)
 	few, many, err := b.idle(ctx, n)
 	if err != nil {
 		return err
@@ -103,7 +119,7 @@ func (d database) storedSchedules(ctx context.Context, w *sheet, scale int) (err
 		"While jobs are enqueued, another queue of the table gets a job every %v.\n\n", thousands(float64(n)), storedProbeGap)
 	rows := [][]string{{"figure", "value"}}
 	add := func(figure, format string, value float64) {
-		w.keep(d.title, figure, value)
+		w.keep(b.title, figure, value)
 		rows = append(rows, []string{figure, fmt.Sprintf(format, value)})
 	}
 	add("idle query with ten schedules, ms", "%.2f", 1000*few.Seconds())

@@ -47,7 +47,7 @@ func TestStoreIn_FindsNamesByThePrimaryKeyOfASmallTable(t *testing.T) {
 	eachSmallTable(t, func(t *testing.T, p *storeProcess) {
 		ctx := t.Context()
 		tx, in := p.begin()
-		_, err := tx.Exec("SET LOCAL enable_sort = off")
+		_, err := tx.Exec("SET LOCAL jit = off")
 		require.NoError(t, err)
 		for _, name := range numberedNames("a/", 0, 10) { // a plan is kept after five executions
 			require.NoError(t, in.Put(ctx, hourlyList("x", name)[0]))
@@ -61,7 +61,7 @@ func TestStoreIn_FindsNamesByThePrimaryKeyOfASmallTable(t *testing.T) {
 			require.NoError(t, in.Delete(ctx, name))
 			require.ErrorIs(t, in.Delete(ctx, name), ErrNoEntry)
 		}
-		for query, want := range map[string]string{tableScans: "0", otherIndexScans: "0", "SHOW enable_seqscan": "on", "SHOW enable_sort": "off"} {
+		for query, want := range map[string]string{tableScans: "0", otherIndexScans: "0", "SHOW enable_seqscan": "on", "SHOW enable_sort": "on", "SHOW jit": "off"} {
 			var got string
 			require.NoError(t, tx.QueryRow(query).Scan(&got))
 			assert.Equal(t, want, got, query)

@@ -157,13 +157,39 @@ func TestStoreSync_ChangesNothingIfAScheduleIsInvalid(t *testing.T) {
 	})
 }
 
-// Half of the rounds have lists without a common name. Each transaction takes its snapshot before any sync.
+// eachStoreWithAppPool is like eachStore. begin begins a transaction with the server's own defaults, such as
+// REPEATABLE READ and a long lock timeout on MySQL, and takes its snapshot.
+func eachStoreWithAppPool(t *testing.T, test func(t *testing.T, p *storeProcess, begin func() (*sql.Tx, *Store)), kinds ...string) {
+	eachStoreKind(t, func(t *testing.T, kind string) {
+		dsn := sqltest.NewDatabase(t, kind)
+		p := newStoreProcess(t, kind, &sqltest.ClockLine{DSN: dsn}).migrate()
+		pool := p.db.SQL()
+		if _, ok := p.db.(*mysql.DB); ok {
+			var err error
+			pool, err = sql.Open("mysql", dsn)
+			require.NoError(t, err)
+			defer pool.Close()
+		}
+		test(t, p, func() (*sql.Tx, *Store) {
+			tx, err := pool.BeginTx(t.Context(), nil)
+			require.NoError(t, err)
+			if kind == sqltest.MariaDB { // or it rejects a locking read of a row that is newer than the snapshot
+				_, err = tx.Exec("SET SESSION innodb_snapshot_isolation = OFF")
+				require.NoError(t, err)
+			}
+			require.NoError(t, tx.QueryRow("SELECT count(*) FROM stored_schedules").Scan(new(int)))
+			return tx, p.In(p.execer(tx))
+		})
+	}, kinds...)
+}
+
+// The lists of the even rounds have no common name, and begin with an empty table.
 func TestStoreSync_ConcurrentCallsLeaveOneList(t *testing.T) {
-	eachStore(t, func(t *testing.T, p *storeProcess) {
+	eachStoreWithAppPool(t, func(t *testing.T, p *storeProcess, begin func() (*sql.Tx, *Store)) {
 		for round := range 8 {
 			var replicas sync.WaitGroup
 			var wants []map[string]string
-			begin := make(chan struct{})
+			start := make(chan struct{})
 			for i := range 3 {
 				prefix, argument := fmt.Sprint(round/2, "/"), fmt.Sprint(round, " ", i)
 				first := i * []int{20, 5}[round%2]
@@ -171,16 +197,16 @@ func TestStoreSync_ConcurrentCallsLeaveOneList(t *testing.T) {
 				wants = append(wants, argumentsOf(argument, names...))
 				s, commit := p.Store, func() error { return nil }
 				if round >= 4 && !p.db.Database().OneWriter {
-					tx, in := p.beginWithOldSnapshot()
+					tx, in := begin()
 					s, commit = in, tx.Commit
 				}
 				replicas.Go(func() {
-					<-begin
+					<-start
 					assert.NoError(t, s.Sync(t.Context(), prefix, hourlyList(argument, names...)))
 					assert.NoError(t, commit())
 				})
 			}
-			close(begin)
+			close(start)
 			replicas.Wait()
 			require.Contains(t, wants, p.arguments())
 			if round%2 == 1 {
@@ -190,23 +216,26 @@ func TestStoreSync_ConcurrentCallsLeaveOneList(t *testing.T) {
 	})
 }
 
-// beginWithOldSnapshot begins a transaction that has read the table. On MySQL and MariaDB, its plain reads see
-// no later commit.
-func (p *storeProcess) beginWithOldSnapshot() (*sql.Tx, *Store) {
-	tx, in := p.begin()
-	require.NoError(p.t, tx.QueryRow("SELECT count(*) FROM stored_schedules").Scan(new(int)))
-	return tx, in
+func TestStoreSync_SeesSchedulesThatAreNewerThanTheSnapshot(t *testing.T) {
+	eachStoreWithAppPool(t, func(t *testing.T, p *storeProcess, begin func() (*sql.Tx, *Store)) {
+		require.NoError(t, p.Sync(t.Context(), "a/", hourlyList("old", "a/1")))
+		tx, in := begin()
+		require.NoError(t, p.Sync(t.Context(), "a/", hourlyList("new", "a/1", "a/2")))
+		require.NoError(t, in.Sync(t.Context(), "a/", hourlyList("old", "a/1")))
+		require.NoError(t, tx.Commit())
+		assert.Equal(t, argumentsOf("old", "a/1"), p.arguments())
+	}, storeServers...)
 }
 
 func TestStoreSync_WaitsForNoOtherPrefixOrUnchangedSchedule(t *testing.T) {
-	eachStore(t, func(t *testing.T, p *storeProcess) {
+	eachStoreWithAppPool(t, func(t *testing.T, p *storeProcess, begin func() (*sql.Tx, *Store)) {
 		ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 		defer cancel()
 		require.NoError(t, p.Sync(ctx, "", hourlyList("old", "0", "4/held", "4/other", "9")))
-		first, in := p.begin()
+		first, in := begin()
 		require.NoError(t, in.Sync(ctx, "2/", hourlyList("new", "2/a")))
 		require.NoError(t, in.RunNow(ctx, "4/held"))
-		second, in := p.begin()
+		second, in := begin()
 		for _, prefix := range []string{"1/", "20/", "3/"} {
 			require.NoError(t, in.Sync(ctx, prefix, hourlyList("new", prefix+"a")))
 		}
@@ -252,7 +281,7 @@ func TestStoreSync_KeepsThePauseOfAScheduleThatWasJustCreated(t *testing.T) {
 // tracedConnector hides the driver's connector, as a wrapper for tracing does.
 type tracedConnector struct{ sqldriver.Connector }
 
-// The large jobs together exceed the packet limit of MariaDB, and the small ones the parameters of PostgreSQL.
+// One statement would have too many parameters for the small jobs, and too many bytes for the large ones.
 func TestStoreSync_SplitsLongLists(t *testing.T) {
 	eachStoreKind(t, func(t *testing.T, kind string) {
 		dsn := sqltest.NewDatabase(t, kind)
@@ -271,7 +300,7 @@ func TestStoreSync_SplitsLongLists(t *testing.T) {
 			stores = append(stores, &Store{DB: wrapped})
 		}
 		for i, s := range stores {
-			for _, c := range []struct{ from, to, size int }{{0, 2500, 1}, {1200, 1900, 2}, {0, 260 >> (2 * i), maxStoredJob - 100}} {
+			for _, c := range []struct{ from, to, size int }{{0, 2200, 1}, {1200, 1900, 2}, {0, 130 >> (3 * i), maxStoredJob - 100}} {
 				argument, names := strings.Repeat("x", c.size), numberedNames("a/", c.from, c.to)
 				require.NoError(t, s.Sync(t.Context(), "a/", hourlyList(argument, names...)))
 				require.True(t, assert.ObjectsAreEqual(argumentsOf(argument, names...), p.arguments()), "%+v", c)
