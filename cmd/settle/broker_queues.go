@@ -108,12 +108,11 @@ func recordedSources(ctx context.Context, b brokerServer, ctl *control.Control) 
 	known, err := ctl.Queues(ctx)
 	for _, q := range known {
 		place, complete := b.placeOf(q.Name)
-		isFormer := slices.ContainsFunc(known, func(other control.Queue) bool { return slices.Contains(other.Former, q.Name) })
 		i := slices.IndexFunc(sources, func(s control.Source) bool { return s.Place.ControlName() == q.Name })
 		switch {
 		case i >= 0 && sources[i].Place.Broker == place.Broker:
 			found = append(found, sources[i])
-		case i < 0 && q.Known && complete && !isFormer && !isUnknownGroup(ctx, b, place):
+		case i < 0 && q.Known && complete && !isUnknownGroup(ctx, b, place):
 			if place.ControlName() != q.Name {
 				place.Control = q.Name
 			}

@@ -154,14 +154,9 @@ func (s *shell) selectControlled(ctx context.Context, all []control.Queue) (queu
 // controlQueues returns the queues of the control table that -queue selects, sorted by name. A
 // pattern matches the plain names in the command's table or subscription, or else control names.
 func (s *shell) controlQueues(ctx context.Context, all []control.Queue) ([]control.Queue, error) {
-	var former, names []string
+	var names []string
 	for _, q := range all {
-		former = append(former, q.Former...)
-	}
-	for _, q := range all {
-		if !slices.Contains(former, q.Name) { // a change to the current name covers it
-			names = append(names, q.Name)
-		}
+		names = append(names, q.Name)
 	}
 	var selected []control.Queue
 	for _, pattern := range s.args.patterns {
@@ -214,7 +209,7 @@ func (s *shell) resolveWithWarning(ctx context.Context, all []control.Queue, nam
 }
 
 // controlNames returns the control name of a queue in the command's table or subscription. unqualified
-// is the name that a service stores without a schema, or in release 6133a07.
+// is the name that a service stores without a schema.
 func (s *shell) controlNames(name string) (qualified, unqualified string) {
 	place := settle.Place{Queue: name}
 	kind, _, _ := parseURL(s.url)
@@ -237,9 +232,10 @@ func (s *shell) controlNames(name string) (qualified, unqualified string) {
 func (s *shell) resolve(ctx context.Context, all []control.Queue, name string) (control.Queue, error) {
 	kind, _, _ := parseURL(s.url)
 	isTable := placeholderAddresses[kind] != ""
-	qualified, unqualified := s.controlNames(name)
-	name = triage.CurrentName(all, name, name)
-	full := triage.CurrentName(all, qualified, unqualified)
+	full, unqualified := s.controlNames(name)
+	if isTable {
+		full = triage.CurrentName(all, full, unqualified)
+	}
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
 	if len(found) == 2 && found[0].Known != found[1].Known {
 		found = slices.DeleteFunc(found, func(q control.Queue) bool { return !q.Known })

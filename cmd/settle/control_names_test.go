@@ -28,13 +28,14 @@ func TestPause_FindsEverySpellingOfAQueue(t *testing.T) {
 	}
 	onPulsar := []string{"-url", "pulsar://localhost", "-control-url", "sqlite:app.db", "-subscription", "s"} // the broker is not contacted
 	for want, all := range map[string][][]string{
-		"a:jobs/emails": {{"-table", "a.jobs", "emails"}, {"emails"}, {"jobs/emails"}, {"a:jobs/emails"}},
+		"a:jobs/emails": {{"-table", "a.jobs", "emails"}, {"emails"}, {"a:jobs/emails"}},
 		"jobs/sms":      {{"sms"}, {"-table", "public.jobs", "sms"}},
-		"t/s":           {append(onPulsar, "t"), append(onPulsar, "persistent://public/default/t"), {"public/default/t/s"}},
+		"t/s":           {append(onPulsar, "t"), append(onPulsar, "persistent://public/default/t"), {"t/s"}},
 	} {
 		for _, args := range all {
 			assert.Equal(t, want+": paused until resumed\n", mustCall(t, append([]string{"pause"}, args...)...), args)
 		}
 	}
 	assert.Equal(t, exitUsage, call(t, "", "pause", "-table", "b.jobs", "emails").code, "another schema")
+	assert.Contains(t, call(t, "", "pause", "jobs/emails").errs, `no consumer has used the name "jobs/emails"`)
 }

@@ -2,6 +2,7 @@ package triage
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/control"
@@ -25,23 +26,23 @@ func StoredName(known []control.Queue, recorded []control.Source, p settle.Place
 	return name
 }
 
-// CurrentName returns the name under which the control table stores a queue. That is name if it is
-// known. Otherwise it is the only queue with this former name, or else unqualified, unless that
-// belongs to another schema.
+// CurrentName returns the name under which the control table stores a queue of a table, whose consumers may
+// name its schema although the caller does not, or the reverse. That is name if it is known. Otherwise it is
+// the only queue that adds a schema to name, or else unqualified, unless another schema has that queue too.
 func CurrentName(all []control.Queue, name, unqualified string) string {
 	if isKnown(all, name) {
 		return name
 	}
-	var renamed []string
+	var inSchemas []string
 	for _, q := range all {
-		if slices.Contains(q.Former, unqualified) {
-			renamed = append(renamed, q.Name)
+		if schema, rest, _ := strings.Cut(q.Name, ":"); q.Known && rest == unqualified && !strings.Contains(schema, "/") {
+			inSchemas = append(inSchemas, q.Name)
 		}
 	}
 	switch {
-	case len(renamed) == 1 && name == unqualified:
-		return renamed[0]
-	case len(renamed) == 0 && isKnown(all, unqualified):
+	case len(inSchemas) == 1 && name == unqualified:
+		return inSchemas[0]
+	case len(inSchemas) == 0 && isKnown(all, unqualified):
 		return unqualified
 	}
 	return name

@@ -200,14 +200,10 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		of(name).addDepth(d, o.Consumers[name], f.Now)
 	}
 	for _, q := range shared {
-		isFormer := func(other Queue) bool { return slices.Contains(other.Former, q.Name) }
-		current := !slices.ContainsFunc(shared, isFormer)
-		if queues[q.Name] != nil || q.Paused && q.Known && current {
+		if queues[q.Name] != nil || q.Paused && q.Known {
 			of(q.Name).shared = q
 		}
-		if current {
-			f.Attention = append(f.Attention, uncontrolled(q, queues[q.Name])...)
-		}
+		f.Attention = append(f.Attention, uncontrolled(q, queues[q.Name])...)
 	}
 	for _, name := range slices.Sorted(maps.Keys(queues)) {
 		e := queues[name]

@@ -29,14 +29,8 @@ func (c *Control) Forget(ctx context.Context, name string) error {
 }
 
 func (c *Control) forget(ctx context.Context, queue string) error {
-	known, err := c.describe(ctx, digest(queue))
-	if err != nil {
+	if err := c.migrateBeforeChange(ctx, queue); err != nil {
 		return err
-	}
-	if len(known) > 0 && len(known[0].Former) > 0 { // the rows of its former names may hold the settings
-		if err := c.change(ctx, queue, clearSettings); err != nil {
-			return err
-		}
 	}
 	id := digest(queue)
 	for _, parent := range []string{sourcesParent, usesParent, declaredParent, exemptParent} {

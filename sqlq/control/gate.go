@@ -32,6 +32,7 @@ type queueGate struct {
 	control *Control
 	member  gate.Member[*settle.Delivery]
 	id      string // the holder id
+	queueID string // the id of the queue's row, and the parent of its usage rows
 	kick    chan struct{}
 	stop    context.CancelFunc
 	stopped chan struct{}
@@ -47,8 +48,8 @@ type queueGate struct {
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
 	mu        sync.Mutex
-	queueID   string // the parent of the usage rows
-	revision  int64  // summed over state.ids()
+	loaded    bool  // state has been read
+	revision  int64 // summed over state.ids()
 	state     queueState
 	rules     rules
 	session   gate.Session
@@ -75,15 +76,8 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
-	state, snap, err := c.register(ctx, m)
-	if isInvalidRow(err) { // load reports it
-		state = queueState{Name: text(m.Queue)}
-		state.addFormer(text(m.Former))
-	} else if err != nil {
-		return nil, err
-	}
 	g := &queueGate{
-		control: c, member: m, id: schema.NewID(), state: state, throttle: gate.NoThrottle,
+		control: c, member: m, id: schema.NewID(), queueID: digest(m.Queue), throttle: gate.NoThrottle,
 		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
 		invalidRow: symptom.NewReporter(ctx),
 	}
@@ -92,6 +86,11 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 			g.plainID = digest(plain)
 		}
 	}
+	former, snap, err := c.register(ctx, m, g.plainID)
+	if err != nil && !isInvalidRow(err) { // load reports an invalid row
+		return nil, err
+	}
+	g.state = queueState{Name: text(m.Queue), Former: former}
 	if err := g.takePending(ctx, snap); err != nil {
 		return nil, err
 	}

@@ -3,8 +3,6 @@ package control
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -13,11 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/spelling"
 )
 
-// This file connects a queue to its former names, and detects mistyped names.
-//
-// Release 6133a07 stored the tables of all schemas under one name, and a Pulsar subscription under
-// each spelling of its topics. A queue obeys the rows of these names in addition to its own. If no
-// other queue has them, changes are written there, so that processes of both releases see them.
+// This file reads and changes the state of queues by name, and detects mistyped names.
 
 // NameOf returns the control name of a source.
 //
@@ -25,31 +19,7 @@ import (
 // none. A change to an unknown name is stored, and logs a warning with the closest known name.
 func NameOf(source settle.Source) string { return source.Place().ControlName() }
 
-// ids returns the ids of the queue's own row and of the rows of its former names.
-func (q *queueState) ids() []string {
-	all := []string{digest(string(q.Name))}
-	for _, name := range q.Former {
-		all = append(all, digest(string(name)))
-	}
-	return all
-}
-
-// addFormer adds names to q.Former, which stays sorted.
-func (q *queueState) addFormer(names ...text) {
-	all := slices.DeleteFunc(slices.Concat(q.Former, names), func(name text) bool { return name == "" || name == q.Name })
-	slices.Sort(all)
-	q.Former = slices.Compact(all)
-}
-
-// obeys reports whether name is a former name of q.
-func (q *queueState) obeys(name text) bool { return slices.Contains(q.Former, name) }
-
-// shares reports whether other is another queue, and one name applies to both.
-func (q *queueState) shares(other queueState) bool {
-	return other.Name != q.Name && (other.Current && q.obeys(other.Name) || other.obeys(q.Name) || slices.ContainsFunc(other.Former, q.obeys))
-}
-
-// absorb adds the pause and the limits of other. The longer pause and the lower limit apply.
+// absorb adds the pause, the limits and their defaults of other. The longer pause and the lower limit apply.
 func (q *queueState) absorb(other queueState) {
 	if other.Paused && !q.Paused {
 		q.Paused = true
@@ -68,6 +38,9 @@ func (q *queueState) absorb(other queueState) {
 			own.Rate = l.Rate
 			own.Burst = l.Burst
 		}
+	}
+	for _, l := range other.Defaults {
+		q.adopt(l)
 	}
 }
 
@@ -104,97 +77,44 @@ func (c *Control) statesIn(snap snapshot, ids ...string) (all []queueState, revi
 	return all, revision, nil
 }
 
-// inherit adds the state of q's former names to q, and returns the sum of their revisions. usageID
-// is the parent of q's usage rows: a former name with limits is counted together with the processes
-// of the older release. snap is used if it has all queues.
-func (c *Control) inherit(ctx context.Context, snap snapshot, q *queueState) (usageID string, revision int64, err error) {
-	ids := q.ids()
-	if len(ids) == 1 {
-		return ids[0], 0, nil
+// latestStates returns all queues with every commit, and the snapshot that they are from.
+func (c *Control) latestStates(ctx context.Context) (snap snapshot, all []queueState, err error) {
+	if snap, _, err = c.store.readLatest(ctx, queuesParent); err == nil {
+		all, _, err = c.statesIn(snap)
 	}
-	if !snap.whole {
-		if snap, err = c.store.read(ctx, queuesParent, ids[1:]...); err != nil {
-			return "", 0, err
-		}
-	}
-	formers, revision, err := c.statesIn(snap, ids[1:]...)
-	for _, former := range formers {
-		if len(former.Limits) > 0 {
-			usageID = cmp.Or(usageID, digest(string(former.Name)))
-		}
-		former.Paused = former.Paused && revision != q.Resumed
-		q.absorb(former)
-	}
-	return cmp.Or(usageID, ids[0]), revision, err
+	return snap, all, err
 }
 
-var errHasFormer = errors.New("control: the queue has former names")
-
-// change applies an operator's edit to the rows that hold a queue's state.
+// change applies an operator's edit to a queue's row.
 func (c *Control) change(ctx context.Context, queue string, edit func(*queueState) error) error {
-	var own queueState
+	if err := c.migrateBeforeChange(ctx, queue); err != nil {
+		return err
+	}
+	known := false
 	err := c.update(ctx, queue, func(q *queueState) error {
-		own = *q
-		if len(q.Former) > 0 {
-			return errHasFormer
+		if known = q.Known; !known {
+			q.Current = true
 		}
 		return edit(q)
 	})
-	if err == nil && !own.Known && plainNames(c.runtime)[queue] == "" {
+	if err == nil && !known && plainNames(c.runtime)[queue] == "" {
 		all, _, _ := c.states(ctx) // the change is stored even if this fails
-		if _, closest := lookUp(all, own.Name); closest != "" {
-			c.warnUnknown(own.Name, closest)
+		if closest := closestName(all, text(queue)); closest != "" {
+			c.warnUnknown(text(queue), closest)
 		}
 	}
-	if !errors.Is(err, errHasFormer) {
-		return err
-	}
-	all, _, err := c.states(ctx)
-	formers, revision, failed := c.states(ctx, own.ids()[1:]...)
-	if err = cmp.Or(err, failed); err != nil {
-		return err
-	}
-	if len(formers) == 0 || slices.ContainsFunc(all, own.shares) {
-		err = c.update(ctx, queue, func(q *queueState) error {
-			q.formerRevision = revision
-			return edit(q)
-		})
-		if len(formers) > 0 && errors.Is(err, ErrNoLimit) {
-			err = fmt.Errorf("%w; if it belongs to the former name %q, which other queues share, remove it there", err, formers[0].Name)
-		}
-		return err
-	}
-	applied := false
-	for _, former := range formers {
-		err = c.update(ctx, string(former.Name), func(q *queueState) error {
-			q.absorb(own)
-			return edit(q)
-		})
-		applied = applied || err == nil
-		if err != nil && !errors.Is(err, ErrNoLimit) {
-			return err
-		}
-	}
-	if !applied {
-		return err
-	}
-	return c.update(ctx, queue, func(q *queueState) error {
-		q.Paused = false
-		q.Until = 0
-		q.Limits = nil
-		return nil
-	})
+	return err
 }
 
-// lookUp reports whether a consumed queue has name as its own or former name. If none has, closest
-// is the most similar name of a consumed queue, if there is any.
-func lookUp(all []queueState, name text) (known bool, closest string) {
+// closestName returns the most similar name of a consumed queue. It is empty if there is none, or if a
+// consumed queue has the name itself.
+func closestName(all []queueState, name text) string {
 	var names, containing []string
 	for _, q := range all {
 		switch {
 		case !q.Known:
-		case q.Name == name || q.obeys(name):
-			return true, ""
+		case q.Name == name:
+			return ""
 		case isPart(name, q.Name):
 			containing = append(containing, string(q.Name))
 		default:
@@ -204,7 +124,7 @@ func lookUp(all []queueState, name text) (known bool, closest string) {
 	if len(containing) > 0 {
 		names = containing
 	}
-	return false, cmp.Or(spelling.Closest(string(name), names)...)
+	return cmp.Or(spelling.Closest(string(name), names)...)
 }
 
 // isPart reports whether part is name without its table, group, topic or subscription.

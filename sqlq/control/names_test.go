@@ -1,7 +1,6 @@
 package control
 
 import (
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -45,14 +44,6 @@ func (f *fleet) released(name string, edit func(*queueState)) {
 	}))
 }
 
-// stored returns a row as release 6133a07 reads it.
-func (f *fleet) stored(name string) (q queueState) {
-	snap, err := f.ctl.store.read(f.t.Context(), queuesParent, digest(name))
-	require.NoError(f.t, err)
-	require.NoError(f.t, json.Unmarshal([]byte(snap.rows[digest(name)].state), &q))
-	return q
-}
-
 func (f *fleet) state(name string) Queue {
 	q, err := f.ctl.Queue(f.t.Context(), name)
 	require.NoError(f.t, err)
@@ -89,88 +80,6 @@ func (w *warnings) String() string {
 	return w.text.String()
 }
 
-func TestSchemas_HaveSeparatePausesAndObeyTheFormerName(t *testing.T) {
-	eachDatabase(t, func(t *testing.T, f *fleet) {
-		ctx := t.Context()
-		a := inSchema("a").ControlName()
-		b := inSchema("b").ControlName()
-		f.released("jobs/emails", pause)
-		both := []*replica{f.startAt(inSchema("a"), f.ctl, ack), f.startAt(inSchema("b"), f.ctl, ack)}
-		f.awaitPauses(both, true, true)
-
-		require.NoError(t, f.ctl.Resume(ctx, a))
-		f.awaitPauses(both, false, true)
-		assert.True(t, f.state(b).Paused)
-		assert.True(t, f.stored("jobs/emails").Paused, "older processes of b stay paused")
-
-		f.released("jobs/emails", func(q *queueState) { q.Paused = false })
-		require.NoError(t, f.ctl.Pause(ctx, a))
-		f.awaitPauses(both, true, false)
-		assert.False(t, f.state(b).Paused)
-
-		require.NoError(t, f.ctl.Resume(ctx, a))
-		f.awaitPauses(both, false, false)
-		f.released(a, func(*queueState) {})
-		f.released("jobs/emails", pause)
-		f.awaitPauses(both, true, true)
-	})
-}
-
-func TestFormerName_OfOneQueueIsSharedWithTheOlderRelease(t *testing.T) {
-	eachDatabase(t, func(t *testing.T, f *fleet) {
-		ctx := t.Context()
-		name := inSchema("a").ControlName()
-		m := newMeter()
-		f.released("jobs/emails", func(*queueState) {})
-		current := f.startAt(inSchema("a"), f.ctl, m.handle)
-		require.NoError(t, f.ctl.Pause(ctx, name))
-		assert.True(t, f.stored("jobs/emails").Paused)
-		f.awaitPauses([]*replica{current}, true)
-
-		// A source without a schema uses the rows that an older process would.
-		f.released("jobs/emails", func(q *queueState) { q.Limits = []storedLimit{{Concurrency: 3}} })
-		older := f.startAt(inSchema(""), New(f.db, Options{Logger: silent}), m.handle)
-		f.released("jobs/emails", func(q *queueState) { q.Paused = false })
-		f.awaitPauses([]*replica{current, older}, false, false)
-		f.publish(8, settle.Message{})
-		f.await("three handlers and a waiting worker", func() bool {
-			usage := f.state(name).Usage
-			return len(usage) == 1 && usage[0].Running == 3 && usage[0].Waiting > 0
-		})
-		close(m.proceed)
-		f.finished()
-		assert.Equal(t, 3, m.get(m.peak, ""))
-
-		require.NoError(t, f.ctl.SetLimit(ctx, name, Limit{Concurrency: 9}))
-		assert.Equal(t, []storedLimit{{Concurrency: 9}}, f.stored("jobs/emails").Limits)
-		require.NoError(t, f.ctl.RemoveLimit(ctx, name, ByQueue, ""))
-		assert.Empty(t, f.state(name).Limits)
-		assert.ErrorIs(t, f.ctl.RemoveLimit(ctx, name, ByQueue, ""), ErrNoLimit)
-	})
-}
-
-func TestSchemas_HaveSeparateLimits(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t, sqltest.SQLite)
-	log := new(warnings)
-	m := newMeter()
-	ctx := t.Context()
-	ctl := New(f.db, Options{Logger: log.logger()})
-	f.released("jobs/emails", func(q *queueState) { q.Limits = []storedLimit{{Concurrency: 1, Rate: 1000}} })
-	for _, schema := range []string{"a", "b"} {
-		require.NoError(t, f.ctl.SetLimit(ctx, inSchema(schema).ControlName(), Limit{Concurrency: 2}))
-		f.startAt(inSchema(schema), ctl, m.handle)
-	}
-	assert.Equal(t, 1, strings.Count(log.String(), "a former name applies to several queues"))
-	assert.Equal(t, []Limit{{Concurrency: 1, Rate: 1000}}, f.state("a:jobs/emails").Limits)
-	f.publish(8, settle.Message{})
-	f.await("the former limit to bind", m.runs("", 1))
-	require.NoError(t, f.ctl.RemoveLimit(ctx, "jobs/emails", ByQueue, ""))
-	f.await("two handlers for each schema", m.runs("", 4))
-	close(m.proceed)
-	f.finished()
-}
-
 func TestTopics_KeepTheirStateInEverySpelling(t *testing.T) {
 	t.Parallel()
 	spellings := []string{"a,t/n/b", "t/n/b,a", "persistent://t/n/b,public/default/a", "persistent://public/default/a,t/n/b"}
@@ -188,7 +97,7 @@ func TestTopics_KeepTheirStateInEverySpelling(t *testing.T) {
 		f.awaitPauses(all, true, true, true, true)
 		require.NoError(t, f.ctl.Resume(t.Context(), "a,t/n/b/billing"))
 		f.awaitPauses(all, false, false, false, false)
-		assert.False(t, f.stored(before+"/billing").Paused)
+		assert.Equal(t, []string{"a,t/n/b/billing"}, f.names())
 	}
 }
 
@@ -225,7 +134,6 @@ func TestUnknownName_IsReportedWithTheClosest(t *testing.T) {
 		}
 		f.startAt(inSchema("a"), ctl, ack)
 		f.startAt(settle.Place{Queue: "mails"}, ctl, ack)
-		set("jobs/emails")
 		if !early {
 			assert.Empty(t, log.String())
 			set(Exactly("emails"))
@@ -234,7 +142,7 @@ func TestUnknownName_IsReportedWithTheClosest(t *testing.T) {
 		assert.Equal(t, 1, strings.Count(log.String(), "\n"), log.String())
 		assert.Contains(t, log.String(), "queue=emails closest=a:jobs/emails")
 		assert.Equal(t, "a:jobs/emails", f.state(Exactly("emails")).Closest)
-		assert.True(t, f.state("jobs/emails").Known)
+		assert.Equal(t, "a:jobs/emails", f.state("jobs/emails").Closest)
 	}
 }
 

@@ -173,7 +173,7 @@ func (g *queueGate) removeEndedPause(ctx context.Context, dbNow int64) {
 func (c *Control) load(ctx context.Context, gates []*queueGate) error {
 	ids := make([]string, len(gates))
 	for i, g := range gates {
-		ids[i] = digest(g.member.Queue)
+		ids[i] = g.queueID
 	}
 	snap, err := c.store.read(ctx, queuesParent, ids...)
 	if err != nil {
@@ -210,21 +210,14 @@ func (g *queueGate) listInvalidRow(err error) {
 
 // load applies the queue's row of a snapshot, and the rows of its former names.
 func (g *queueGate) load(ctx context.Context, snap snapshot) error {
-	id := digest(g.member.Queue)
-	state := queueState{Name: text(g.member.Queue)}
-	r := snap.rows[id]
-	if err := g.control.store.decode(id, r, &state); err != nil {
-		return err
-	}
 	g.mu.Lock()
-	state.addFormer(g.state.Former...) // the older release may have dropped them
+	assumed := g.state
 	g.mu.Unlock()
-	usageID, revision, err := g.control.inherit(ctx, snap, &state)
-	if err != nil {
-		return err
+	state, revision, err := g.control.effective(ctx, snap, g.queueID, assumed)
+	if err == nil {
+		g.configure(revision, state, snap.now)
 	}
-	g.configure(r.revision+revision, usageID, state, snap.now)
-	return nil
+	return err
 }
 
 // unreadRevision makes every poll load a queue, because a manual correction keeps the row's revision.
@@ -236,26 +229,24 @@ func (g *queueGate) keepState(dbNow int64, invalid error) {
 	g.mu.Lock()
 	known := g.revision == unreadRevision
 	g.revision = unreadRevision
-	neverLoaded := g.queueID == ""
-	g.member.Pause(neverLoaded || g.state.pausedAt(dbNow))
+	g.member.Pause(!g.loaded || g.state.pausedAt(dbNow))
 	g.mu.Unlock()
 	if !known {
 		g.member.Logger.Error("control: the queue's pause and limits are unreadable", "error", invalid, "hint", "correct or delete the row")
 	}
 }
 
-func (g *queueGate) configure(revision int64, usageID string, state queueState, dbNow int64) {
+func (g *queueGate) configure(revision int64, state queueState, dbNow int64) {
 	rules := newRules(state.limits())
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	moved := usageID != g.queueID
 	g.revision = revision
-	g.queueID = usageID
+	g.loaded = true
 	g.state = state
 	g.rules = rules
 	g.member.Pause(state.pausedAt(dbNow))
 	for k, s := range g.scopes {
-		if limit := rules.of(k); limit != s.limit || moved {
+		if limit := rules.of(k); limit != s.limit {
 			s.limit = limit
 			s.tokens = 0
 			s.synced = false

@@ -28,9 +28,6 @@ type Queue struct {
 	Known bool
 	// Closest is the most similar known name if Known is false. It is empty if no queue is known.
 	Closest string
-	// Former lists the names that an older release used for the queue. Their pauses and limits also
-	// apply, and are included below.
-	Former []string
 	// Paused reports that the queue is paused now. PausedUntil is when the pause ends, or zero if it
 	// lasts until Resume.
 	Paused      bool
@@ -64,15 +61,13 @@ type queueState struct {
 	Until  int64         `json:"until,omitempty"` // Unix microseconds; 0: until resumed
 	Limits []storedLimit `json:"limits,omitempty"`
 
-	// Release 6133a07 drops the fields below when it changes a row. The next Join restores the first two.
-	Current bool   `json:"current,omitempty"` // Name is a consumer's own name, not only a former one
-	Former  []text `json:"former,omitempty"`  // see names.go
-	Resumed int64  `json:"resumed,omitempty"` // the formerRevision whose pause this queue ignores
+	// These three are explained in former.go.
+	Current bool   `json:"current,omitempty"` // Name is a queue's own name, not only a former one
+	Former  []text `json:"former,omitempty"`  // the former names that are not copied yet
+	Resumed int64  `json:"resumed,omitempty"` // the sum of the former rows' revisions whose pause is ignored
 	// Defaults are the latest arguments of SetDefaultLimit. A limit that differs is an operator's.
 	Defaults []storedLimit `json:"defaults,omitempty"`
 	Pending  bool          `json:"pending,omitempty"` // see resolve.go
-
-	formerRevision int64 // the sum of the revisions of the Former rows; set for an edit
 }
 
 type storedLimit struct {
@@ -218,7 +213,6 @@ func (c *Control) Resume(ctx context.Context, queue string) error {
 	return c.changeNamed(ctx, queue, func(q *queueState) error {
 		q.Paused = false
 		q.Until = 0
-		q.Resumed = q.formerRevision
 		return nil
 	})
 }
@@ -318,7 +312,7 @@ func (c *Control) Queue(ctx context.Context, name string) (Queue, error) {
 	return found[0], err
 }
 
-// identify sets Known for former names, and Closest for unknown names.
+// identify sets Closest for unknown names.
 func (c *Control) identify(ctx context.Context, queues []Queue) (err error) {
 	var all []queueState
 	for i := range queues {
@@ -326,7 +320,7 @@ func (c *Control) identify(ctx context.Context, queues []Queue) (err error) {
 			if all == nil {
 				all, _, err = c.states(ctx)
 			}
-			q.Known, q.Closest = lookUp(all, text(q.Name))
+			q.Closest = closestName(all, text(q.Name))
 		}
 	}
 	return err
@@ -340,25 +334,25 @@ func (c *Control) describe(ctx context.Context, ids ...string) ([]Queue, error) 
 	if err != nil {
 		return nil, err
 	}
-	var all []Queue
-	for id, r := range snap.rows {
-		var state queueState
-		if err := c.store.decode(id, r, &state); err != nil {
-			return nil, err
-		}
-		usageID, _, err := c.inherit(ctx, snap, &state)
+	var states []queueState
+	for id := range snap.rows {
+		state, _, err := c.effective(ctx, snap, id, queueState{})
 		if err != nil {
 			return nil, err
 		}
-		q := Queue{Name: string(state.Name), Known: state.Known, Paused: state.pausedAt(snap.now), Limits: state.limits()}
-		for _, name := range state.Former {
-			q.Former = append(q.Former, string(name))
+		states = append(states, state)
+	}
+	var all []Queue
+	for _, state := range states {
+		if state.isFormer(states) {
+			continue
 		}
+		q := Queue{Name: string(state.Name), Known: state.Known, Paused: state.pausedAt(snap.now), Limits: state.limits()}
 		if q.Paused && state.Until != 0 {
 			q.PausedUntil = time.UnixMicro(state.Until)
 		}
 		if len(q.Limits) > 0 {
-			if q.Usage, err = c.usage(ctx, usageID, newRules(q.Limits)); err != nil {
+			if q.Usage, err = c.usage(ctx, digest(q.Name), newRules(q.Limits)); err != nil {
 				return nil, err
 			}
 		}

@@ -27,9 +27,10 @@ type registration struct {
 
 var insertTask = outage.Task{Name: "recording several queues together", Effect: "each queue is recorded separately", Once: true}
 
-// register returns the state of the member's queue, and the snapshot that it is from. The write may fail if
-// the queue is already known, so that a consumer with read access obeys its pause.
-func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery]) (own queueState, _ snapshot, err error) {
+// register records the member's queue. It returns the queue's former names, and a snapshot with the queue's
+// row and the row plainID. The write may fail if the queue is already known, so that a consumer with read
+// access obeys its pause.
+func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery], plainID string) (former []text, _ snapshot, err error) {
 	r := &registration{member: m}
 	work := database.SharedWork(ctx, c.store.DB, admission.Call{Class: admission.Start, Table: c.store.Name}, maxIDs, c.registerTogether)
 	if c.store.DB.SessionsVary {
@@ -40,16 +41,18 @@ func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery])
 		err = c.joining.Do(ctx, struct{}{}, r, work)
 	}
 	if err != nil {
-		return own, snapshot{}, err
+		return nil, snapshot{}, err
 	}
-	own, encoded, err := c.registered(r)
-	if err == nil && encoded != r.snap.rows[digest(m.Queue)].state {
-		err = c.registerAlone(ctx, r, &own)
+	encoded, err := c.registered(r)
+	if err == nil && (len(r.former) > 0 || encoded != r.snap.rows[digest(m.Queue)].state) {
+		err = c.registerAlone(ctx, r, plainID)
 	}
-	if err == nil {
-		c.warnOfNames(r.all, own)
+	for _, q := range r.all {
+		if !q.Known && !q.Pending && isPart(q.Name, text(m.Queue)) {
+			c.warnUnknown(q.Name, m.Queue)
+		}
 	}
-	return own, r.snap, err
+	return r.former, r.snap, err
 }
 
 // registerTogether inserts the rows of the new queues, and sets the fields of each registration.
@@ -71,7 +74,7 @@ func (c *Control) registerTogether(ctx context.Context, batch []*registration) e
 	for _, r := range batch {
 		r.findFormerNames()
 		id := digest(r.member.Queue)
-		if _, encoded, err := c.registered(r); err == nil && r.snap.rows[id].revision == 0 {
+		if encoded, err := c.registered(r); err == nil && r.snap.rows[id].revision == 0 {
 			missing[id] = []any{queuesParent, id, newRevision(), int64(0), encoded}
 		}
 	}
@@ -89,16 +92,12 @@ func (c *Control) registerTogether(ctx context.Context, batch []*registration) e
 	if err == nil || c.store.DB.Answered(err) { // each new queue reports any other error of its own write
 		c.insertCheck.Record(ctx, c.logger, insertTask, err)
 	}
-	return c.readAll(ctx, batch) // of two queues that register concurrently, at least one sees the other
+	return c.readAll(ctx, batch)
 }
 
 // readAll gives each registration the current rows.
 func (c *Control) readAll(ctx context.Context, batch []*registration) error {
-	snap, _, err := c.store.readLatest(ctx, queuesParent)
-	if err != nil {
-		return err
-	}
-	all, _, err := c.statesIn(snap)
+	snap, all, err := c.latestStates(ctx)
 	for _, r := range batch {
 		r.snap = snap
 		r.all = all
@@ -111,47 +110,59 @@ func (c *Control) readAll(ctx context.Context, batch []*registration) error {
 func (r *registration) findFormerNames() {
 	m := &r.member
 	r.isNew = !slices.ContainsFunc(r.all, func(q queueState) bool { return q.Known && (q.Name == text(m.Queue) || q.Name == text(m.Former)) })
-	r.former = []text{text(m.Former)}
+	own := queueState{Name: text(m.Queue)}
+	names := []text{text(m.Former)}
 	for _, q := range r.all {
-		if r.isNew && m.IsSpelling != nil && m.IsSpelling(string(q.Name)) {
-			r.former = append(r.former, q.Name)
+		if q.Name == own.Name {
+			own = q
+		} else if r.isNew && m.IsSpelling != nil && m.IsSpelling(string(q.Name)) {
+			names = append(names, q.Name)
 		}
 	}
+	own.assumeFormer(slices.DeleteFunc(names, func(name text) bool { return r.snap.rows[digest(string(name))].revision == 0 }))
+	r.former = own.Former
 }
 
-// mark records in q that a runtime consumes the queue.
-func (r *registration) mark(q *queueState) {
-	q.addFormer(r.former...)
+// mark records in q that a runtime consumes the queue, and copies its former rows.
+func (c *Control) mark(r *registration, q *queueState) error {
+	q.assumeFormer(r.former)
 	q.Known = true
 	q.Current = true
 	q.Pending = false
+	return c.copyFormer(r.snap, q)
 }
 
-// registered returns the state that the queue's row in the snapshot should have.
-func (c *Control) registered(r *registration) (state queueState, encoded string, err error) {
+// registered returns the document that the queue's row in the snapshot should have.
+func (c *Control) registered(r *registration) (string, error) {
 	id := digest(r.member.Queue)
-	state.Name = text(r.member.Queue)
+	state := queueState{Name: text(r.member.Queue)}
 	if err := c.store.decode(id, r.snap.rows[id], &state); err != nil {
-		return state, "", err
+		return "", err
 	}
-	r.mark(&state)
+	if err := c.mark(r, &state); err != nil {
+		return "", err
+	}
 	document, err := json.Marshal(state)
-	return state, string(document), err
+	return string(document), err
 }
 
-// registerAlone writes the queue's row, updates own, and reads all rows again.
-func (c *Control) registerAlone(ctx context.Context, r *registration, own *queueState) error {
+// registerAlone writes the queue's row, migrates its former rows, and reads that row and the row plainID again.
+func (c *Control) registerAlone(ctx context.Context, r *registration, plainID string) (err error) {
 	ctx, end := database.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
 	defer end()
-	writeErr := c.update(ctx, r.member.Queue, func(q *queueState) error {
-		r.mark(q)
-		*own = *q
-		return nil
-	})
-	if writeErr != nil && r.isNew {
-		return writeErr
+	name := text(r.member.Queue)
+	err = c.migrate(ctx, r.snap, r.all, []text{name}, name) // others can no longer copy the row once it is Current
+	if err == nil {
+		err = c.update(ctx, r.member.Queue, func(q *queueState) error { return c.mark(r, q) })
 	}
-	if err := c.readAll(ctx, []*registration{r}); err != nil {
+	if err == nil {
+		err = c.migrate(ctx, r.snap, r.all, r.former, "")
+	}
+	if err != nil && r.isNew {
+		return err
+	}
+	writeErr := err
+	if r.snap, _, err = c.store.readLatest(ctx, queuesParent, digest(r.member.Queue), plainID); err != nil {
 		return err
 	}
 	if writeErr != nil {
@@ -159,18 +170,4 @@ func (c *Control) registerAlone(ctx context.Context, r *registration, own *queue
 			"hint", "pauses apply, but limits and worker reports need write access to the control table")
 	}
 	return nil
-}
-
-// warnOfNames logs a former name that applies to other queues too, and unused names that resemble own's.
-func (c *Control) warnOfNames(all []queueState, own queueState) {
-	inUse := slices.ContainsFunc(all, func(q queueState) bool { return own.obeys(q.Name) && (q.Current || q.Paused || len(q.Limits) > 0) })
-	if i := slices.IndexFunc(all, own.shares); i >= 0 && (inUse || all[i].obeys(own.Name)) {
-		c.logger.Warn("control: a former name applies to several queues", "queue", string(own.Name), "other", string(all[i].Name),
-			"hint", "move its pause and limits to each queue's own name; if it is the name of a table without Schema, set ControlName on the other table")
-	}
-	for _, q := range all {
-		if !q.Known && !q.Pending && isPart(q.Name, own.Name) && !slices.ContainsFunc(all, func(other queueState) bool { return other.obeys(q.Name) }) {
-			c.warnUnknown(q.Name, string(own.Name))
-		}
-	}
 }

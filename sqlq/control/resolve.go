@@ -83,7 +83,7 @@ func (c *Control) resolveAmong(ctx context.Context, name string, rt *settle.Runt
 		return r, err
 	}
 	all, _, err := c.states(ctx)
-	if known, _ := lookUp(all, text(name)); known || err != nil {
+	if err != nil || slices.ContainsFunc(all, func(q queueState) bool { return q.Known && q.Name == text(name) }) {
 		return r, err
 	}
 	sources, err := c.Sources(ctx)
@@ -95,7 +95,7 @@ func (c *Control) resolveAmong(ctx context.Context, name string, rt *settle.Runt
 	}
 	for _, q := range all {
 		_, recorded := plain[string(q.Name)]
-		if !recorded && q.Known && !slices.ContainsFunc(all, func(other queueState) bool { return !q.Current && other.obeys(q.Name) }) {
+		if !recorded && q.Known && !q.isFormer(all) {
 			plain[string(q.Name)] = groupOf(string(q.Name)) // only tables have no Source
 		}
 	}
@@ -150,9 +150,6 @@ func (c *Control) movePending(ctx context.Context, r resolved) error {
 	}
 	err = c.update(ctx, r.name, func(q *queueState) error {
 		q.absorb(pending[0])
-		for _, l := range pending[0].Defaults {
-			q.adopt(l)
-		}
 		return nil
 	})
 	if err != nil {

@@ -66,7 +66,7 @@ func TestPlainName_MeansItsQueueInEveryMethod(t *testing.T) {
 			require.NoError(t, f.ctl.SetLimit(ctx, plain, Limit{By: ByKey, Rate: 1}))
 			require.NoError(t, f.ctl.RemoveLimit(ctx, plain, ByKey, ""))
 			state := f.state(plain)
-			assert.Equal(t, Queue{Name: full, Known: true, Former: state.Former, Limits: []Limit{{Concurrency: 2}}}, state)
+			assert.Equal(t, Queue{Name: full, Known: true, Limits: []Limit{{Concurrency: 2}}}, state)
 			history, err := f.ctl.History(ctx, Hour, plain)
 			require.NoError(t, err)
 			assert.Equal(t, full, history[0].Queue)

@@ -39,13 +39,6 @@ func (g *queueGate) syncBy(s *scope, due time.Time) {
 	}
 }
 
-// usageID returns queueID. If that changes during a sync, the swap fails on the revisions.
-func (g *queueGate) usageID() string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.queueID
-}
-
 func (g *queueGate) wake() {
 	select {
 	case g.kick <- struct{}{}:
@@ -114,7 +107,7 @@ func (g *queueGate) sweep(ctx context.Context) {
 	for ctx.Err() == nil {
 		admitted, leave := database.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, 0)
 		call, cancel := context.WithTimeout(admitted, sweepEvery)
-		err := g.control.store.sweep(call, g.usageID())
+		err := g.control.store.sweep(call, g.queueID)
 		cancel()
 		leave()
 		check.Record(ctx, g.member.Logger, sweepTask, err)
@@ -180,7 +173,7 @@ func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, e
 	}
 	g.mu.Unlock()
 	began := time.Now()
-	snap, err := g.control.store.read(ctx, g.usageID(), ids...)
+	snap, err := g.control.store.read(ctx, g.queueID, ids...)
 	if err != nil {
 		return false, err
 	}
