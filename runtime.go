@@ -139,6 +139,7 @@ func (rt *Runtime) Run(ctx context.Context) error {
 	if rt.Observer != nil {
 		e.observers = slices.Insert(e.observers, 0, rt.Observer)
 	}
+	e.board.Runtime = rt
 	e.ctx, e.stop = context.WithCancel(symptom.With(logs.With(ctx, rt.Logger), &e.board))
 	if rt.stopping {
 		e.stop()

@@ -102,6 +102,11 @@ func (h *handler) checkSchedules(ctx context.Context, f *findings) {
 		late, err := scheduler.Overdue(ctx)
 		f.fail("The schedules", err)
 		f.overdue = append(f.overdue, late...)
+		if err == nil {
+			found, err := stored.EntryProblems(ctx, scheduler)
+			f.fail("The schedules", err)
+			f.attention = append(f.attention, found...)
+		}
 	}
 	for _, store := range h.stores() {
 		found, err := stored.Problems(ctx, store.Store)

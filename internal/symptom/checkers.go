@@ -2,6 +2,7 @@ package symptom
 
 import (
 	"context"
+	"fmt"
 	"time"
 )
 
@@ -37,4 +38,16 @@ type LateEntry struct {
 	Due       time.Time // may be zero
 	Defined   bool      // this process has the entry
 	Skipped   bool      // a scheduler has run another entry of the table since Due
+}
+
+// EntriesName returns the name of the problem of a scheduler whose entries need attention.
+func EntriesName(scheduler string) string { return scheduler + ": jobs" }
+
+// EntriesText returns the text of that problem. The example is blocked, or else its last job is a dead letter.
+func EntriesText(count int, example string, blocked bool) string {
+	remedy := "Its last job is a dead letter; fix the cause, then redrive or delete that job."
+	if blocked {
+		remedy = "Its runs are skipped, because a job has taken their unique key; cancel that job if it cannot finish."
+	}
+	return fmt.Sprintf("Schedules that are blocked or whose last job is a dead letter: %d, such as %q. %s", count, example, remedy)
 }

@@ -24,6 +24,8 @@ type Finding struct {
 
 // Board holds the current findings of a runtime. It is safe for concurrent use.
 type Board struct {
+	Runtime any // the *settle.Runtime; it is set before the board is shared
+
 	mu       sync.Mutex // guards findings
 	findings map[*Reporter][]Finding
 	crashed  sync.Map // from a job type to the time of its last NoteCrashed
@@ -33,6 +35,9 @@ type key struct{}
 
 // With returns a context that carries b.
 func With(ctx context.Context, b *Board) context.Context { return context.WithValue(ctx, key{}, b) }
+
+// Runtime returns the *settle.Runtime of ctx, or nil.
+func Runtime(ctx context.Context) any { return NewReporter(ctx).board.Runtime }
 
 // Findings returns the findings of all reporters, in no particular order.
 func (b *Board) Findings() (all []Finding) {

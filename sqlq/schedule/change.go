@@ -56,6 +56,7 @@ func (s *Scheduler) Remove(ctx context.Context, name string) error {
 	var removed []*entryState
 	s.mu.Lock()
 	if i := s.index(name); i >= 0 {
+		s.jobTypes.Delete(s.Entries[i].Name)
 		s.Entries = slices.Delete(slices.Clone(s.Entries), i, i+1)
 		s.changed = true
 		for _, r := range s.runners {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/periodic"
 )
@@ -16,7 +17,7 @@ import (
 // other entries, and is reported once it runs.
 const sampleTimeout = time.Second
 
-// checkRuns validates entries, and calls their Message. The caller must not hold mu.
+// checkRuns validates entries, calls their Message, and notes their job types. The caller must not hold mu.
 func (s *Scheduler) checkRuns(entries []Entry) error {
 	r, err := s.settingsWith(entries)
 	if err != nil {
@@ -25,7 +26,14 @@ func (s *Scheduler) checkRuns(entries []Entry) error {
 	for i, e := range entries {
 		result := make(chan error, 1)
 		go func() {
-			result <- panics.Call(e.Name, func() error { return cmp.Or(checkStep(e.When), e.checkUniqueFor(time.Now())) })
+			result <- panics.Call(e.Name, func() error {
+				if err := checkStep(e.When); err != nil {
+					return err
+				}
+				sample := e.Message(periodic.Sample)
+				s.jobTypes.Store(e.Name, sample.Type)
+				return e.checkUniqueFor(sample.Unique, time.Now())
+			})
 		}()
 		select {
 		case err := <-result:
@@ -39,8 +47,7 @@ func (s *Scheduler) checkRuns(entries []Entry) error {
 }
 
 // checkUniqueFor returns a [*FieldError] if the entry's jobs have a fixed key that outlasts an instant.
-func (e *Entry) checkUniqueFor(now time.Time) error {
-	unique := e.Message(periodic.Sample).Unique
+func (e *Entry) checkUniqueFor(unique settle.Unique, now time.Time) error {
 	if !holdsForDuration(unique) {
 		return nil
 	}

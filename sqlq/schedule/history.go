@@ -19,7 +19,7 @@ type History struct {
 	// table is unknown.
 	Jobs sqlq.Browser
 	// Runs has up to five runs, newest first. It is empty unless the target is a queue table. Skipped
-	// runs without a JobID never displace the latest other run, so runs may be missing before the fifth.
+	// runs never displace the latest other run, so runs may be missing before the fifth.
 	Runs []Run
 }
 
@@ -65,6 +65,7 @@ func (s *Scheduler) History(ctx context.Context, tables ...sqlq.Browser) (map[st
 		return nil, r.table.Explain("reading the table", err)
 	}
 	reader := historyReader{runner: r, rows: indexRows(rows), described: make(map[settle.Place]string)}
+	adoptSuffixes(r.entries, reader.rows)
 	all, err := reader.read(ctx, tables)
 	return all, r.table.Explain("locating a queue table", err)
 }
@@ -83,7 +84,7 @@ func (h historyReader) read(ctx context.Context, tables []sqlq.Browser) (map[str
 		if err != nil {
 			return nil, err
 		}
-		all[strings.ToLower(p.Name)] = history
+		all[strings.ToLower(p.givenName())] = history
 	}
 	known := make(map[string]sqlq.Browser)
 	for _, queue := range tables {

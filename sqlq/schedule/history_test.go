@@ -80,7 +80,7 @@ func TestHistory_HasTheLatestRunsOfEachTrigger(t *testing.T) {
 		require.Len(t, d.runRowIDs(), 1)
 		id := d.runRowIDs()[0]
 		assert.True(t, strings.HasPrefix(id, `\start `), "releases with RunOnStart ignore these rows")
-		assert.False(t, storedStatus(id, d.rows()[id], d.now.AddDate(9, 0, 0), new(entryState)).Overdue, "earlier releases list them")
+		assert.False(t, listedAsOverdue(id, d.rows()[id], d.now.AddDate(9, 0, 0)), "earlier releases list them")
 	})
 }
 

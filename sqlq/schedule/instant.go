@@ -33,24 +33,24 @@ func InstantOf(d *settle.Delivery) (name string, at time.Time, ok bool) {
 }
 
 // message builds the entry's message for an instant.
-func (e *Entry) message(at time.Time) settle.Message {
-	m := e.Message(at)
-	if queue, ok := e.To.(sqlq.Queue); ok && queue.Table().Headers == "" {
+func (p *entryState) message(at time.Time) settle.Message {
+	m := p.Message(at)
+	if queue, ok := p.To.(sqlq.Queue); ok && queue.Table().Headers == "" {
 		return m
 	}
 	own := m.Headers // Message may return the same map each time
 	m.Headers = settle.Headers{}
 	maps.Copy(m.Headers, own)
-	lower := strings.ToLower(e.Name)
+	lower := strings.ToLower(p.givenName())
 	m.Headers[headers.Entry] = lower
 	m.Headers[headers.EntryAt] = formatTime(at)
-	if lower != e.Name {
-		m.Headers[headers.EntryName] = e.Name
+	if lower != p.givenName() {
+		m.Headers[headers.EntryName] = p.givenName()
 	}
 	return m
 }
 
-// withoutInstants returns copies of msgs without the headers that [Entry.message] has added.
+// withoutInstants returns copies of msgs without the headers that [entryState.message] has added.
 func withoutInstants(msgs []settle.Message) (plain []settle.Message) {
 	for _, m := range msgs {
 		m.Headers = m.Headers.Clone()

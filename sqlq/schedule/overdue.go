@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -30,8 +28,9 @@ func (s *Scheduler) Len() int {
 // storedEntry is a row of the table.
 type storedEntry struct {
 	Status
-	id   string
-	last stamp
+	id      string
+	last    stamp
+	handled time.Time // the latest instant that a scheduler has published or skipped, or zero
 }
 
 // storedEntries returns the rows of entries, sorted by id.
@@ -40,23 +39,27 @@ func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err erro
 	if err != nil {
 		return nil, err
 	}
+	index := indexRows(rows)
+	adoptSuffixes(r.entries, index)
 	defined := make(map[string]*entryState)
 	for _, p := range r.entries {
 		defined[p.id] = p
 	}
 	var parser entryState
-	for _, id := range slices.Sorted(maps.Keys(rows)) {
+	for _, id := range index.ids {
 		if strings.HasPrefix(id, startPrefix) {
 			continue
 		}
-		var st Status
-		if p := defined[id]; p != nil {
-			st = Status{Name: p.Name, Defined: true}
-			st.fill(p.When, rows[id], now)
-		} else {
-			st = storedStatus(id, rows[id], now, &parser)
+		p := defined[id]
+		if p == nil {
+			p = parser.stored(id)
 		}
-		all = append(all, storedEntry{st, id, rows[id]})
+		e := storedEntry{Status: Status{Name: p.Name, Defined: defined[id] != nil}, id: id, last: rows[id]}
+		e.fill(p, index.of(p), now)
+		if last := e.last.orZero(); p.When == nil || includes(p.When, last) {
+			e.handled = last
+		}
+		all = append(all, e)
 	}
 	return all, nil
 }
@@ -79,9 +82,7 @@ func (s *Scheduler) Overdue(ctx context.Context) (late []symptom.LateEntry, err 
 			continue
 		}
 		punctual[strings.ToLower(e.Name)] = true
-		if e.Last.After(lastRun) {
-			lastRun = e.Last
-		}
+		lastRun = latest(lastRun, e.handled)
 	}
 	for _, e := range all {
 		if e.Overdue && (e.Defined || !punctual[e.Name]) {
@@ -138,7 +139,9 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	}
 	err = r.deleteUnder(ctx, targetRows(name)) // a scheduler that still has the entry inserts its row again
 	if err == nil && deleted == named {        // otherwise the entry continues with other times
-		err = errors.Join(r.deleteUnder(ctx, runRows(name)), r.deleteUnder(ctx, seedRow(name)), r.deleteUnder(ctx, onceRow(name)), r.deleteUnder(ctx, pauseID))
+		for _, prefix := range []string{runRows(name), seedRow(name), onceRow(name), lastRow(name), passedRow(name), claimsOfStored(name), pauseID} {
+			err = errors.Join(err, r.deleteUnder(ctx, prefix))
+		}
 	}
 	return r.table.Explain(fmt.Sprintf("deleting the targets and runs of %q", name), err)
 }

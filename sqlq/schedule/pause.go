@@ -101,6 +101,9 @@ func (r *runner) awaitRuns(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	if found.defined != nil {
+		name = found.defined.Name
+	}
 	for _, id := range append(found.entryIDs, startID(&Entry{Name: name})) {
 		if err := r.apply(ctx, change{id: id}); err != nil && !isOvertaken(err) { // only the lock matters
 			return err
@@ -121,7 +124,7 @@ func (r *runner) resume(ctx context.Context, name string) error {
 		if err != nil || !found.pause.pauses() {
 			return err
 		}
-		changes := append(found.skipDue(), change{id: found.pauseID, from: found.pause, to: time.Unix(0, 0)})
+		changes := append(r.skipDue(ctx, found), change{id: found.pauseID, from: found.pause, to: time.Unix(0, 0)})
 		if err := r.apply(ctx, changes...); !isOvertaken(err) {
 			return r.table.Explain(fmt.Sprintf("resuming %q", name), err)
 		}
@@ -130,8 +133,9 @@ func (r *runner) resume(ctx context.Context, name string) error {
 
 // skipDue returns the changes that advance a name's rows past their due instants. There are such instants if no
 // scheduler ran during the pause.
-func (found namedRows) skipDue() (changes []change) {
+func (r *runner) skipDue(ctx context.Context, found namedRows) (changes []change) {
 	var parser entryState
+	var passed time.Time
 	for _, id := range found.entryIDs {
 		last, err := found.all[id].time()
 		if err != nil { // the scheduler reports that, and publishes nothing
@@ -148,9 +152,17 @@ func (found namedRows) skipDue() (changes []change) {
 		}
 		if until.After(last) {
 			changes = append(changes, change{id: id, from: found.all[id], to: until})
+			passed = latest(passed, until)
 		}
 	}
-	return changes
+	if changes == nil {
+		return nil
+	}
+	p := found.defined
+	if p == nil {
+		p = parser.stored(changes[0].id)
+	}
+	return append(changes, r.marks(ctx, p, found.all, found.now, passed, nil, nil)...)
 }
 
 // namedRows is what the table has for one name.
@@ -176,8 +188,9 @@ func (r *runner) findNamed(ctx context.Context, name string) (found namedRows, e
 		return found, r.table.Explain("reading the clock", err)
 	}
 	found.pauseID = pauseRow(escape(name + separator))
-	if i := slices.IndexFunc(r.entries, func(p *entryState) bool { return escape(p.Name) == escape(name) }); i >= 0 {
+	if i := slices.IndexFunc(r.entries, func(p *entryState) bool { return escape(p.givenName()) == escape(name) }); i >= 0 {
 		found.defined = r.entries[i]
+		adoptSuffixes(r.entries[i:i+1], indexRows(found.all))
 		found.pauseID = pauseRow(found.defined.id)
 	}
 	found.pause = found.all[found.pauseID]

@@ -94,20 +94,24 @@ func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs [
 		moving, cancel := database.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 		defer cancel()
 		for _, c := range changes {
+			if c.afterwards != nil {
+				continue
+			}
 			if err := r.move(moving, ex, c); err != nil {
 				return err
 			}
 		}
-		if len(msgs) == 0 {
-			return nil
+		if len(msgs) > 0 {
+			report := &schema.PublishReport{Queue: queue}
+			if queue != "" {
+				report.Receipts = make([]sqlq.Receipt, len(msgs))
+			}
+			err := to.PublishIn(schema.WithReport(ctx, report), ex, msgs...)
+			if result = (publication{int(report.Skips.Load()), report.Receipts}); err != nil {
+				return err
+			}
 		}
-		report := &schema.PublishReport{Queue: queue}
-		if queue != "" {
-			report.Receipts = make([]sqlq.Receipt, len(msgs))
-		}
-		err := to.PublishIn(schema.WithReport(ctx, report), ex, msgs...)
-		result = publication{int(report.Skips.Load()), report.Receipts}
-		return err
+		return r.writeAfterwards(ctx, ex, changes, result)
 	})
 	return result, err
 }

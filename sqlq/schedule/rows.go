@@ -22,9 +22,10 @@ type rowIndex struct {
 
 func indexRows(all map[string]stamp) rowIndex { return rowIndex{all, slices.Sorted(maps.Keys(all))} }
 
-// of returns the rows that concern an entry: its own, its siblings, and its start, seed, target, run and pause rows.
+// of returns the rows that concern an entry: its own, its siblings, and the bookkeeping of its name.
 func (x rowIndex) of(p *entryState) map[string]stamp {
-	return x.under(p.id, escape(p.Name+separator), startID(&p.Entry), seedRow(p.Name), targetRows(p.Name), runRows(p.Name), pauseRow(p.id))
+	return x.under(p.id, escape(p.Name+separator), startID(&p.Entry), seedRow(p.Name), targetRows(p.Name), runRows(p.Name), pauseRow(p.id),
+		lastRow(p.Name), passedRow(p.Name))
 }
 
 // under returns the rows whose ids begin with one of the prefixes.
@@ -55,6 +56,7 @@ func (r *runner) insertNew(ctx context.Context, entries []*entryState, known row
 	var rows [][]any
 	for _, p := range entries {
 		rows = append(rows, []any{p.id, formatTime(now)})
+		rows = append(rows, markRows(p.Name, now)...)
 		if p.RunOnStart {
 			rows = append(rows, []any{startID(&p.Entry), formatTime(randomPast())})
 		}
@@ -62,9 +64,7 @@ func (r *runner) insertNew(ctx context.Context, entries []*entryState, known row
 			rows = append(rows, []any{targetRows(p.Name) + p.target, formatTime(now)})
 		}
 	}
-	slices.SortFunc(rows, func(a, b []any) int { return strings.Compare(a[0].(string), b[0].(string)) })
-	q := r.table.DB.Dialect.Quote
-	err := r.table.InsertMissing(ctx, r.table.Ref(), []string{q("entry"), q("last_at")}, 1, rows)
+	err := r.insertMissing(ctx, rows)
 	var all map[string]stamp
 	if err == nil {
 		all, err = r.allRowsOn(ctx, database.Primary(r.table.DB))
@@ -76,4 +76,15 @@ func (r *runner) insertNew(ctx context.Context, entries []*entryState, known row
 		return known
 	}
 	return indexRows(all)
+}
+
+// insertMissing inserts rows, each an id and a time, and skips those that exist.
+func (r *runner) insertMissing(ctx context.Context, rows [][]any) error {
+	slices.SortFunc(rows, func(a, b []any) int { return strings.Compare(a[0].(string), b[0].(string)) })
+	return r.table.InsertMissing(ctx, r.table.Ref(), r.columns(), 1, rows)
+}
+
+func (r *runner) columns() []string {
+	q := r.table.DB.Dialect.Quote
+	return []string{q("entry"), q("last_at")}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // ErrNoEntry reports that a scheduler has no entry with the given name.
@@ -28,19 +29,12 @@ func onceRow(name string) string { return oncePrefix + digest(escape(name)) }
 // neverRun is the time in that row before the first run.
 var neverRun = time.Unix(0, 0)
 
-// lastRunOnce returns the value of Status.LastRunOnce.
-func lastRunOnce(rows map[string]stamp, name string) time.Time {
-	if last := rows[onceRow(name)].orZero(); last.After(neverRun) {
-		return last
-	}
-	return time.Time{}
-}
-
 // RunNow publishes one extra message of the named entry, built for the database's current time. The
-// entry's last and next run do not change, and the scheduler need not be running. A pause does not apply.
+// entry's next run does not change, and the scheduler need not be running. A pause does not apply.
 //
 // RunNow returns [ErrNoEntry] unless the name is in s.Entries. If the message has a unique key that
-// another job holds, RunNow publishes nothing and returns [settle.ErrDuplicate].
+// another job holds, RunNow publishes nothing and returns [settle.ErrDuplicate]. The entry's [Status] and
+// [History] then show the skipped run.
 func (s *Scheduler) RunNow(ctx context.Context, name string) error {
 	return s.runNow(ctx, name, nil)
 }
@@ -67,6 +61,11 @@ func (s *Scheduler) runNow(ctx context.Context, name string, last *time.Time) er
 	if err != nil {
 		return r.table.Explain("reading the clock", err)
 	}
+	rows, err := r.allRowsOn(ctx, database.Primary(r.table.DB))
+	if err != nil && !r.table.DB.Answered(err) { // publishing needs no privilege on this table
+		return r.table.Explain("reading the table", err)
+	}
+	adoptSuffixes(r.entries[i:i+1], indexRows(rows))
 	var changes []change
 	if last != nil {
 		c, err := r.onceChange(ctx, entry.Name, *last, now)
@@ -84,11 +83,15 @@ func (s *Scheduler) runNow(ctx context.Context, name string, last *time.Time) er
 		if isOvertaken(err) {
 			err = ErrAlreadyRun
 		}
+		if errors.Is(err, settle.ErrDuplicate) {
+			r.recordRuns(ctx, entry, rows, result.runs(msgs, TriggerManual, now))
+		}
 		if err != nil {
 			return fmt.Errorf("schedule: publishing %q: %w", entry.Name, err)
 		}
 		entry.To.Wake()
-		r.recordRuns(ctx, entry, nil, result.runs(msgs, TriggerManual, now))
+		r.markExtraRun(ctx, entry, rows, now)
+		r.recordRuns(ctx, entry, rows, result.runs(msgs, TriggerManual, now))
 		return nil
 	})
 }

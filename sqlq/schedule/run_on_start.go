@@ -32,9 +32,6 @@ func (r *runner) runOnStart(ctx context.Context, p *entryState, rows map[string]
 	if !p.RunOnStart || p.ranOnStart {
 		return nil
 	}
-	if p.startedAt.IsZero() {
-		p.startedAt = now
-	}
 	err := r.publishStart(ctx, p, rows, now)
 	if err != nil && !isOvertaken(err) {
 		return r.table.Explain(fmt.Sprintf("publishing %q at start", p.Name), err)
@@ -72,13 +69,14 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	result, err := r.publishStartJob(ctx, p, changes, msgs[0])
 	if errors.Is(err, errJobCrashed) {
 		r.logSkippedStart(ctx, p, errJobCrashed.Error())
-		result, err = r.publish(ctx, p, p.To, changes, nil)
+		return r.apply(ctx, changes...)
 	}
 	if err != nil {
 		return err
 	}
 	p.To.Wake()
 	if result.skipped == 0 { // restarts would otherwise displace the runs that have a job
+		r.markExtraRun(ctx, p, rows, now)
 		r.recordRuns(ctx, p, rows, result.runs(msgs, TriggerStart, now))
 	}
 	return nil
@@ -164,10 +162,10 @@ func (p *entryState) servedBy(row stamp, now time.Time) bool {
 // hasDueInstant reports whether a regular run of the entry is about to be published.
 func (p *entryState) hasDueInstant(rows map[string]stamp, now time.Time) bool {
 	siblings := p.siblings(rows, now)
-	last, err := rows[p.id].time()
+	last, err := p.position(rows)
 	if err != nil { // advance inserts a missing row, and reports an invalid one
 		last = p.start(siblings, now)
 	}
 	slots, _ := due(p.When, p.Missed, last, now)
-	return len(p.unpublished(slots, siblings)) > 0
+	return len(p.unpublished(rows, slots, siblings)) > 0
 }

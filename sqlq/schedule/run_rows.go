@@ -68,10 +68,10 @@ func readRunRow(rows map[string]stamp, name string) (merged runRow) {
 	return merged
 }
 
-// recent returns the first maxRuns of runs, which are newest first. If all of them were skipped without naming
-// a job, the last yields to the newest run that is not like that, because its job may still be retrying.
+// recent returns the first maxRuns of runs, which are newest first. If all of them were skipped, the last
+// yields to the run that has the entry's last job.
 func recent(runs []Run) []Run {
-	i := slices.IndexFunc(runs, func(run Run) bool { return !run.Skipped || run.JobID != "" })
+	i := slices.IndexFunc(runs, func(run Run) bool { return !run.Skipped })
 	if i >= maxRuns {
 		return append(slices.Clone(runs[:maxRuns-1]), runs[i])
 	}

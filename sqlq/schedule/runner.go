@@ -29,11 +29,12 @@ type runner struct {
 	StartTimeout time.Duration
 	Logger       *slog.Logger
 
-	table   table.Table
-	mu      *sync.Mutex // Scheduler.mu; guards entries
-	entries []*entryState
-	wake    chan struct{}                            // signalled when an entry is added
-	clock   func(context.Context) (time.Time, error) // reads the database's clock
+	table    table.Table
+	mu       *sync.Mutex // Scheduler.mu; guards entries
+	jobTypes *sync.Map   // Scheduler.jobTypes
+	entries  []*entryState
+	wake     chan struct{}                            // signalled when an entry is added
+	clock    func(context.Context) (time.Time, error) // reads the database's clock
 	// lockTimeout limits the wait for an entry's row lock, and the checks at start.
 	lockTimeout time.Duration
 	// pollWait is how long a poll waits for its entries. Slower entries continue in the background, and
@@ -45,25 +46,28 @@ type runner struct {
 	weak       []error        // the warnings of the start-up checks
 	readiness
 
-	rivalCheck, insertCheck, seedCheck, recordCheck outage.Check
+	rivalCheck, insertCheck, seedCheck, recordCheck, lastRunCheck, claimCheck outage.Check
 
 	warnedOfIDs, warnedOfHeaders sync.Once
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed, startedAt, ranOnStart, withoutIDs, target and the errorThrottle.
+// parsed, ranOnStart, withoutIDs, target and the errorThrottle. Name, id, jobType, suffix and startedAt are final
+// once it has been polled.
 type entryState struct {
 	Entry
-	id     string          // the key of its row
-	failed int             // consecutive failed polls
-	parsed map[string]When // the parsed spellings of its siblings
+	id      string          // the key of its row
+	jobType string          // the trait of its messages' Type; empty if that is unknown
+	suffix  string          // the end of Name that separates it from another service's entry; usually empty
+	failed  int             // consecutive failed polls
+	parsed  map[string]When // the parsed spellings of its siblings
 	errorThrottle
 	failure atomic.Pointer[error] // the error of its last poll, or nil
 	busy    atomic.Bool           // it is running, possibly since an earlier poll
 	removed atomic.Bool
 	checked bool // its cron step was checked
 
-	startedAt  time.Time      // the database's time at its first poll, with RunOnStart
+	startedAt  time.Time      // the database's time at its first poll
 	ranOnStart bool           // its run at start was published, by any process
 	skips      throttle.Keyed // its instants that were skipped as duplicates
 	withoutIDs bool           // its table accepts only publishes that read no row ids
@@ -229,6 +233,10 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	entries := r.current()
+	rows, err := r.claimNames(ctx, entries, indexRows(known), now)
+	if err != nil {
+		return 0, err
+	}
 	waits := make(chan time.Duration, len(entries))
 	var free []*entryState
 	for _, p := range entries {
@@ -239,7 +247,7 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 			free = append(free, p)
 		}
 	}
-	rows := r.insertNew(ctx, free, indexRows(known), now)
+	rows = r.insertNew(ctx, free, rows, now)
 	for _, p := range free {
 		r.goroutines.Go(func() {
 			r.tokens <- struct{}{}
@@ -332,21 +340,26 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 	siblings := p.siblings(rows, now)
 	if known == "" {
 		start := p.start(siblings, now)
+		if start.Equal(now) && mayBeInstant(start) {
+			if err := r.apply(ctx, r.marks(ctx, p, rows, now, start, nil, nil)...); err != nil {
+				return next, err
+			}
+		}
 		return p.When.Next(start), r.insertRow(ctx, p, start)
 	}
-	last, err := known.time()
+	last, err := p.position(rows)
 	if err != nil {
 		return next, err
 	}
 	slots, until := due(p.When, p.Missed, last, now)
 	if until.IsZero() {
-		if last.Sub(now) > missedAfter {
+		if known.orZero().Sub(now) > missedAfter {
 			return next, fmt.Errorf("schedule: last_at %q is in the future, so nothing is published until then; if the database's clock was wrong, write an earlier time or delete the row", string(known))
 		}
 		return p.When.Next(last), nil
 	}
 	more := len(slots) == maxSlots
-	slots = p.unpublished(slots, siblings)
+	slots = p.unpublished(rows, slots, siblings)
 	var msgs []settle.Message
 	if !isPaused(rows, p.id) {
 		msgs, err = p.messages(slots)
@@ -364,7 +377,8 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 	}
 	own := change{id: p.id, from: known, to: until}
 	changes := append(p.changes(own, slots, siblings), pauseCheck(rows, p.id))
-	changes = append(changes, reseed...) // every scheduler locks the seed last
+	changes = append(changes, r.marks(ctx, p, rows, now, until, slots, msgs)...)
+	changes = append(changes, reseed...) // every scheduler locks the seed after the entry's rows
 	result, err := r.publish(ctx, p, p.To, changes, msgs)
 	switch {
 	case isOvertaken(err):

@@ -36,6 +36,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -97,9 +98,9 @@ type Entry struct {
 type Scheduler struct {
 	DB      DB
 	Entries []Entry
-	// Table stores the last instant of each entry. The default is "schedules". Give each service
-	// its own table, because entries with the same Name share their instants. If services
-	// publish one name to different targets, [settle.Runtime.Symptoms] reports that.
+	// Table stores the last instant of each entry. The default is "schedules". Entries with the same
+	// Name share their instants, unless their processes have no queue and no job type of the entry in
+	// common. If services still share a name with different targets, [settle.Runtime.Symptoms] reports that.
 	Table string
 	// TableSchema is the table's schema or database. If it is empty, the connection's default
 	// applies.
@@ -112,6 +113,8 @@ type Scheduler struct {
 	mu      sync.Mutex // guards Entries, the fields below and the entries of the runners
 	runners []*runner  // one for each call of Serve; their entries match Entries
 	changed bool       // Add or Remove has changed Entries
+
+	jobTypes sync.Map // from an entry's name to the Type of its messages
 }
 
 const (
@@ -132,7 +135,7 @@ func (s *Scheduler) settings() (*runner, error) {
 func (s *Scheduler) settingsWith(entries []Entry) (*runner, error) {
 	r := &runner{
 		Table: cmp.Or(s.Table, defaultTable), StartTimeout: cmp.Or(s.StartTimeout, defaultStart), Logger: logs.OrInherited(s.Logger),
-		mu: &s.mu, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait,
+		mu: &s.mu, jobTypes: &s.jobTypes, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait,
 		tokens: make(chan struct{}, maxConcurrent), wake: make(chan struct{}, 1), report: func(error) {},
 	}
 	r.table = table.Table{Schema: s.TableSchema, Name: r.Table, Source: s.Name(), Kind: "schedule", Columns: []string{"entry", "last_at"}}
@@ -227,6 +230,13 @@ func (s *Scheduler) Serve(ctx context.Context, report func(error)) error {
 	defer s.leave(r)
 	logs.Inherit(ctx, r.Logger)
 	r.report = report
+	ctx, stop := context.WithCancel(ctx)
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
+	defer stop()
+	if symptom.Runtime(ctx) != nil {
+		reporting.Go(func() { s.reportProblems(ctx, r.table.DB, r.Logger) })
+	}
 	return r.run(ctx)
 }
 

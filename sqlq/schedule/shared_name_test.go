@@ -143,13 +143,13 @@ func TestSharedName_RowsAreNoEntries(t *testing.T) {
 		assert.Len(t, all, 2)
 		for id, row := range d.rows() { // a release without RunOnStart lists every row
 			if strings.HasPrefix(id, `\start `) {
-				assert.False(t, storedStatus(id, row, d.now.AddDate(1, 0, 0), new(entryState)).Overdue, id)
+				assert.False(t, listedAsOverdue(id, row, d.now.AddDate(1, 0, 0)), id)
 			}
 		}
 
 		sqltest.Exec(t, d.db.Database(), "UPDATE schedules SET last_at = '2020-01-01T00:00:00Z'")
 		require.NoError(t, reader.Forget(t.Context(), "A: b"))
-		assert.Len(t, d.rows(), 2, "the rows of the other entry")
+		assert.Len(t, d.rows(), 4, "the rows of the other entry")
 	})
 }
 
@@ -163,4 +163,9 @@ func TestSharedName_FailingWritesDoNotStopTheEntry(t *testing.T) {
 	d.runFor(4, r)
 	assert.Equal(t, 3, d.count("jobs"))
 	assert.Contains(t, log.String(), "background check failed")
+}
+
+// listedAsOverdue reports whether a release that takes a row for an entry would find it overdue.
+func listedAsOverdue(id string, row stamp, now time.Time) bool {
+	return new(entryState).stored(id).status(Status{}, map[string]stamp{id: row}, now).Overdue
 }

@@ -90,14 +90,42 @@ func (s *sibling) times(own When) When {
 // includes reports whether at is an instant of w.
 func includes(w When, at time.Time) bool { return w.Next(at.Add(-1)).Equal(at) }
 
-// unpublished returns the slots that no sibling has passed. A last time that is not an instant
+// unpublished returns the slots that no sibling has passed or replaced. A last time that is not an instant
 // records when the sibling began, so it has passed nothing.
-func (p *entryState) unpublished(slots []time.Time, siblings []sibling) []time.Time {
+func (p *entryState) unpublished(rows map[string]stamp, slots []time.Time, siblings []sibling) []time.Time {
 	return slices.DeleteFunc(slices.Clone(slots), func(at time.Time) bool {
 		return slices.ContainsFunc(siblings, func(s sibling) bool {
-			return !at.After(s.last) && includes(s.times(p.When), at) && includes(s.times(p.When), s.last)
+			passed := !at.After(s.last) && includes(s.times(p.When), at) && includes(s.times(p.When), s.last)
+			return passed || p.replaces(rows, s, at)
 		})
 	})
+}
+
+// replaces reports whether a sibling has run in place of an instant, as before the rollback of a deploy that
+// changed the times. The instant precedes this process, so the entry has not missed it while it was deployed.
+//
+// The sibling's last run also stands for later instants, until its next instant is the better match. If those
+// two are on different dates, the date decides, so that each day has one run. Otherwise the distance does.
+func (p *entryState) replaces(rows map[string]stamp, s sibling, at time.Time) bool {
+	if !p.hasRun(rows, s) && s.when != nil { // it may have run before it began to skip
+		s.last = rows[lastRow(p.Name)].happened()
+	}
+	if at.After(p.startedAt) || !s.last.After(rows[p.id].orZero()) || !p.hasRun(rows, s) {
+		return false
+	}
+	next := s.times(p.When).Next(s.last)
+	if !at.After(s.last) || !at.Before(next) {
+		return !at.After(s.last)
+	}
+	zone := time.UTC
+	if c, ok := p.When.(*cronWhen); ok {
+		zone = c.loc
+	}
+	sameDate := func(t time.Time) bool { return t.In(zone).Format(time.DateOnly) == at.In(zone).Format(time.DateOnly) }
+	if sameDate(s.last) != sameDate(next) {
+		return sameDate(s.last)
+	}
+	return at.Sub(s.last) <= next.Sub(at)
 }
 
 // change moves the last time of a row, provided that it is still from. If to is zero, it only locks
@@ -110,6 +138,9 @@ type change struct {
 	before time.Time
 	// unlocked checks the row without locking it. to must be zero.
 	unlocked bool
+	// afterwards, if set, replaces the other fields. It returns the row's time once the messages are published,
+	// or zero to keep it. The row is not checked, and may be missing.
+	afterwards func(publication) time.Time
 }
 
 // changes advance p's own row, and each sibling to the last slot that it shares. They are sorted

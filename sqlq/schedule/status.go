@@ -2,8 +2,6 @@ package schedule
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -13,9 +11,8 @@ import (
 type Status struct {
 	// Name and When describe the entry. The table stores both in lower case.
 	Name, When string
-	// Last is the most recent instant that a scheduler handled. It is zero if there was none yet.
-	// With MissedNone or a pause, that instant may have been skipped. For a custom When that is known
-	// only from the table, Last may also be the time at which the entry began or was resumed.
+	// Last is the instant of the last job that was enqueued, or zero. For [Scheduler.RunNow] and RunOnStart, it is
+	// the time of the call or the start. Skipped instants and those in a pause do not count.
 	Last time.Time
 	// Next is the first instant that no scheduler has handled. It is zero if there are no more, or
 	// for a custom When that is known only from the table.
@@ -29,10 +26,25 @@ type Status struct {
 	Paused bool
 	// LastRunOnce is when [Scheduler.RunOnce] last published a run of a defined entry, or zero.
 	LastRunOnce time.Time
+	// Skipped counts the instants that have passed without a job since Last, including those in a pause, up to 1,000.
+	Skipped int
+
+	// The remaining fields need a queue table as the target. They mean the same as in [Stored].
+
+	// LastJob is the job of Last.
+	LastJob LastJob
+	// SkipReason is [SkipDuplicate] if an instant since that job was skipped for its unique key, and otherwise empty.
+	SkipReason SkipReason
+	// RunSkipped is the time of a RunNow that was skipped since that job, or zero.
+	RunSkipped time.Time
+	// KeyHolder is the id of the job that held the unique key at the latest skip, if that is known.
+	KeyHolder string
+	// Blocked reports that instants are skipped for their unique key, other than in an overlap with a job that runs.
+	Blocked bool
 }
 
 // Status returns the last and next run of each of s.Entries, in that order. It only reads the table,
-// so the scheduler need not be running.
+// and the last jobs with one query for each queue table, so the scheduler need not be running.
 //
 // If s never had Entries, Status returns every row of the table, sorted by name. The row of an entry
 // that was removed or given other times remains in the table, and is reported as overdue; see
@@ -53,39 +65,56 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	if err != nil {
 		return nil, r.table.Explain("reading the table", err)
 	}
-	var all []Status
-	for _, p := range r.entries {
-		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now), Defined: true, Paused: isPaused(rows, p.id)}
-		st.LastRunOnce = lastRunOnce(rows, p.Name)
-		if last, begun := rows[p.id]; begun {
-			st.fill(p.When, last, now)
-		}
-		all = append(all, st)
-	}
+	index := indexRows(rows)
+	adoptSuffixes(r.entries, index)
+	entries := r.entries
 	s.mu.Lock()
 	changed := s.changed
 	s.mu.Unlock()
-	if len(r.entries) > 0 || changed {
-		return all, nil
-	}
-	var parser entryState
-	for _, id := range slices.Sorted(maps.Keys(rows)) {
-		if strings.HasPrefix(id, startPrefix) {
-			continue
+	if len(entries) == 0 && !changed {
+		var parser entryState
+		for _, id := range index.ids {
+			if !strings.HasPrefix(id, startPrefix) {
+				entries = append(entries, parser.stored(id))
+			}
 		}
-		st := storedStatus(id, rows[id], now, &parser)
-		st.Paused = isPaused(rows, id)
-		all = append(all, st)
 	}
+	var all []Status
+	for _, p := range entries {
+		_, spelling := splitID(p.id)
+		st := Status{Name: p.givenName(), When: unescape(spelling), Defined: p.To != nil}
+		if st.Defined {
+			st.When, st.Next, st.LastRunOnce = p.When.String(), p.When.Next(now), rows[onceRow(p.Name)].happened()
+		}
+		all = append(all, p.status(st, index.of(p), now))
+	}
+	r.addJobs(ctx, entries, all, index)
 	return all, nil
 }
 
-// storedStatus describes an entry by its row alone. parser caches the spellings, whose time zones are slow to load.
-func storedStatus(id string, row stamp, now time.Time, parser *entryState) Status {
-	name, spelling := splitID(id)
-	st := Status{Name: name, When: unescape(spelling)}
-	st.fill(parser.parse(spelling), row, now)
+// status completes st from the entry's rows.
+func (p *entryState) status(st Status, rows map[string]stamp, now time.Time) Status {
+	st.Paused = isPaused(rows, p.id)
+	st.Last = p.lastRun(rows, now)
+	if _, begun := rows[p.id]; begun {
+		st.fill(p, rows, now)
+	}
+	if p.When == nil || st.Last.IsZero() {
+		return st
+	}
+	passed := rows[passedRow(p.Name)].happened()
+	for at := p.When.Next(st.Last); !at.IsZero() && !at.After(passed) && st.Skipped < maxCounted; at = p.When.Next(at) {
+		st.Skipped++
+	}
 	return st
+}
+
+// stored returns the entry of a row's id. Its When is nil if it is custom. p only caches the spellings, whose
+// time zones are slow to load.
+func (p *entryState) stored(id string) *entryState {
+	name, spelling := splitID(id)
+	when := p.parse(spelling)
+	return &entryState{Entry: Entry{Name: name, When: when}, id: id, parsed: p.parsed}
 }
 
 // splitID returns the name in the id of an entry's row, and the spelling of its When as it is stored.
@@ -97,20 +126,15 @@ func splitID(id string) (name, spelling string) {
 	return unescape(id[:at]), id[at+len(separator):]
 }
 
-// fill sets the times from an entry's row. w is nil if the instants are unknown.
-func (st *Status) fill(w When, row stamp, now time.Time) {
-	last, err := row.time()
+// fill sets Next and Overdue from an entry's rows. Its When is nil if the instants are unknown.
+func (st *Status) fill(p *entryState, rows map[string]stamp, now time.Time) {
+	last, err := p.position(rows)
 	switch {
 	case err != nil: // the scheduler logs that, and publishes nothing
 		st.Next = time.Time{}
 		st.Overdue = true
-	case w == nil:
-		st.Last = last
-	default:
-		if includes(w, last) { // otherwise it is when the entry began
-			st.Last = last
-		}
-		st.Next = w.Next(last)
+	case p.When != nil:
+		st.Next = p.When.Next(last)
 		st.Overdue = !st.Next.IsZero() && now.Sub(st.Next) > missedAfter
 	}
 }

@@ -175,3 +175,20 @@ func (r *runner) set(ctx context.Context, ex driver.Execer, id string, from stam
 	return r.table.Exec(ctx, ex, fmt.Sprintf("UPDATE %s SET %s = :to WHERE %s = :id AND %[2]s = :from", r.table.Ref(), q("last_at"), q("entry")),
 		schema.Args{"id": id, "from": string(from), "to": formatTime(to)})
 }
+
+// writeAfterwards applies the changes that depend on the result of a publish.
+func (r *runner) writeAfterwards(ctx context.Context, ex driver.Execer, changes []change, result publication) error {
+	q := r.table.DB.Dialect.Quote
+	statement := fmt.Sprintf("UPDATE %s SET %s = :to WHERE %s = :id", r.table.Ref(), q("last_at"), q("entry"))
+	for _, c := range changes {
+		if c.afterwards == nil {
+			continue
+		}
+		if to := c.afterwards(result); !to.IsZero() {
+			if _, err := r.table.Exec(ctx, ex, statement, schema.Args{"id": c.id, "to": formatTime(to)}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -206,6 +206,20 @@ const maxInserted = 256
 // InsertMissing inserts rows into the table ref, and skips those whose key is taken. The key consists of
 // that many leading columns. Sort the rows by it, so that concurrent calls cannot deadlock.
 func (t *Table) InsertMissing(ctx context.Context, ref string, columns []string, key int, rows [][]any) error {
+	return t.insertMissing(ref, columns, key, rows, func(step driver.Step) error {
+		return t.DB.Batch(ctx, t.DB.Durable, func() []driver.Step { return []driver.Step{step} })
+	})
+}
+
+// InsertMissingIn is like InsertMissing in a transaction.
+func (t *Table) InsertMissingIn(ctx context.Context, tx driver.Execer, ref string, columns []string, key int, rows [][]any) error {
+	return t.insertMissing(ref, columns, key, rows, func(step driver.Step) error {
+		_, err := tx.Exec(ctx, step.SQL, step.Args...)
+		return err
+	})
+}
+
+func (t *Table) insertMissing(ref string, columns []string, key int, rows [][]any, run func(driver.Step) error) error {
 	for part := range slices.Chunk(rows, maxInserted) {
 		args := schema.Args{}
 		lists := make([]string, len(part))
@@ -223,7 +237,7 @@ func (t *Table) InsertMissing(ctx context.Context, ref string, columns []string,
 		if err != nil {
 			return err
 		}
-		if err := t.DB.Batch(ctx, t.DB.Durable, func() []driver.Step { return []driver.Step{step} }); err != nil {
+		if err := run(step); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,147 @@
+package app_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq/schedule"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+const period = 10 * time.Second
+
+// version is one build of a service. Its entry "cleanup" has the first of its queues and job types.
+type version struct {
+	queues, types []string
+	enqueueOnly   bool
+}
+
+func (v version) build(t *testing.T, db *sqlite.DB) *app.App[*sqlite.Queue] {
+	a := app.New(db, app.Config{Logger: sqltest.Quiet})
+	require.NoError(t, a.Migrate(t.Context()))
+	for _, name := range v.types {
+		job.Define[string](name).Work(a.Router, succeed)
+	}
+	for _, name := range v.queues {
+		if !v.enqueueOnly {
+			a.Queue(name, 1)
+		}
+	}
+	a.Schedule("cleanup", schedule.Every(period), a.EnqueueOnly(v.queues[0]), job.Define[string](v.types[0]).Periodic(nil))
+	return a
+}
+
+func countJobs(t *testing.T, db *sqlite.DB, queue string) int {
+	return sqltest.One[int](t, db.Database(), fmt.Sprintf("SELECT count(*) FROM jobs WHERE queue LIKE '%s'", queue))
+}
+
+func TestSchedule_GivesEachServiceAllRunsOfASharedName(t *testing.T) {
+	for _, enqueueOnly := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			db := openSQLite(t)
+			shop := version{[]string{"shop"}, []string{"shop.cleanup", "email"}, enqueueOnly}
+			billing := version{[]string{"billing"}, []string{"billing.cleanup", "email"}, enqueueOnly}
+			apps := []*app.App[*sqlite.Queue]{shop.build(t, db), billing.build(t, db), shop.build(t, db), billing.build(t, db)}
+			for _, a := range apps {
+				start(t, a.Run)
+			}
+			time.Sleep(3*period + time.Second)
+			assert.Equal(t, 3, countJobs(t, db, "shop"))
+			assert.Equal(t, 3, countJobs(t, db, "billing"))
+
+			for i, v := range []version{shop, billing} {
+				idle := v.build(t, db).Scheduler
+				require.NoError(t, idle.Pause(t.Context(), "cleanup"))
+				paused, err := apps[i].Scheduler.Status(t.Context())
+				require.NoError(t, err)
+				assert.True(t, paused[0].Paused)
+				assert.Equal(t, "cleanup", paused[0].Name)
+				assert.Equal(t, v.queues[0], paused[0].LastJob.Queue)
+				time.Sleep(period)
+				require.NoError(t, idle.Resume(t.Context(), "cleanup"))
+			}
+			assert.Equal(t, 4, countJobs(t, db, "shop"), "a pause applies to one service")
+			assert.Equal(t, 4, countJobs(t, db, "billing"))
+			assert.Equal(t, 8, sqltest.One[int](t, db.Database(), `SELECT count(*) FROM jobs WHERE headers ->> 'x-settle-entry' = 'cleanup'`))
+
+			billing.queues = []string{"invoices"}
+			start(t, billing.build(t, db).Run)
+			shop.types = []string{"shop.purge"}
+			start(t, shop.build(t, db).Run)
+			time.Sleep(2 * period)
+			assert.Equal(t, 6, countJobs(t, db, "shop%"), "each service can be deployed")
+			assert.Equal(t, 6, countJobs(t, db, "billing")+countJobs(t, db, "invoices"))
+		})
+	}
+}
+
+func TestSchedule_PublishesEachInstantOnceInADeploy(t *testing.T) {
+	before := version{queues: []string{"a"}, types: []string{"x"}}
+	for name, after := range map[string]version{
+		"queue":                    {queues: []string{"b"}, types: []string{"x"}},
+		"type":                     {queues: []string{"a"}, types: []string{"y"}},
+		"both, with the old queue": {queues: []string{"b", "a"}, types: []string{"y"}},
+		"both, with the old type":  {queues: []string{"b"}, types: []string{"y", "x"}},
+		"queue, without consumers": {queues: []string{"b"}, types: []string{"x"}, enqueueOnly: true},
+		"type, without a consumer": {queues: []string{"a"}, types: []string{"y"}, enqueueOnly: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db := openSQLite(t)
+				start(t, before.build(t, db).Run)
+				time.Sleep(time.Second)
+				start(t, after.build(t, db).Run)
+				time.Sleep(2 * period)
+				assert.Equal(t, 2, countJobs(t, db, "%"))
+			})
+		})
+	}
+}
+
+// An earlier release stores no claim, so only the reports of its workers show what it is.
+func TestSchedule_TellsAServiceOfAnEarlierReleaseFromADeploy(t *testing.T) {
+	for jobType, want := range map[string]int{"x": 3, "y": 5} {
+		synctest.Test(t, func(t *testing.T) {
+			url := sqltest.NewDatabase(t, sqltest.SQLite)
+			run := func(queue, jobType string) *sqlite.DB { // each process has its own pool, and so its own report
+				db, err := sqlite.Open(url, sqlite.Options{})
+				require.NoError(t, err)
+				t.Cleanup(func() { assert.NoError(t, db.Close()) })
+				start(t, version{queues: []string{queue}, types: []string{jobType}}.build(t, db).Run)
+				return db
+			}
+			db := run("a", "x")
+			time.Sleep(period + time.Second)
+			sqltest.Exec(t, db.Database(), "DELETE FROM schedules WHERE entry LIKE '_start _claim%'")
+			run("b", jobType)
+			time.Sleep(2 * period)
+			assert.Equal(t, want, countJobs(t, db, "%"), jobType)
+		})
+	}
+}
+
+func TestSchedule_ReportsAnEntryWhoseLastJobIsADeadLetter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, _ := migrated(t, openSQLite(t), app.Config{})
+		a.Runtime.Attention.After = time.Second
+		a.Schedule("Digest", schedule.Every(time.Hour), a.Queue("default", 1), job.Define[int]("greet").Periodic(nil))
+		start(t, a.Run)
+		time.Sleep(time.Second)
+		require.NoError(t, a.Scheduler.RunNow(t.Context(), "digest"))
+		time.Sleep(20 * time.Second)
+		symptoms := a.Runtime.Symptoms()
+		i := slices.IndexFunc(symptoms, func(s settle.Symptom) bool { return s.Source == a.Scheduler.Name() })
+		require.GreaterOrEqual(t, i, 0)
+		assert.Contains(t, symptoms[i].Text, `1, such as "Digest". Its last job is a dead letter`)
+	})
+}

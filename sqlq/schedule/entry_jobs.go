@@ -1,0 +1,172 @@
+package schedule
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file links entries to their jobs. It turns an entry's recent runs into a [storedLink], so that both kinds
+// of schedule have the same rules.
+
+// NeedsAttention reports whether the entry is blocked, or has a dead letter as its last job. It is false for a
+// paused entry, and for an overdue one, which is a problem of its own.
+func (st *Status) NeedsAttention() bool {
+	return !st.Paused && !st.Overdue && (st.Blocked || st.LastJob.State == sqlq.JobDead)
+}
+
+// Problems counts the entries of [Scheduler.Status] that [need attention], and returns one of them.
+//
+// [need attention]: Status.NeedsAttention
+func (s *Scheduler) Problems(ctx context.Context) (count int, example Status, err error) {
+	all, err := s.Status(ctx)
+	all = slices.DeleteFunc(all, func(st Status) bool { return !st.NeedsAttention() })
+	all = slices.CompactFunc(all, func(a, b Status) bool { return a.Name == b.Name }) // the rows of several spellings
+	if len(all) > 0 {
+		example = all[0]
+	}
+	return len(all), example, err
+}
+
+var entryCheckTask = outage.Task{Name: "checking the jobs of schedules", Effect: "blocked schedules are not reported"}
+
+// reportProblems passes the entries that need attention to the runtime as one finding, until ctx ends.
+func (s *Scheduler) reportProblems(ctx context.Context, db *database.Database, logger *slog.Logger) {
+	var check outage.Check
+	var found symptom.Finding
+	reporter := symptom.NewReporter(ctx)
+	defer reporter.Set()
+	for ctxtime.Sleep(ctx, storeCheck) {
+		var count int
+		var example Status
+		var err error
+		if s.Len() > 0 {
+			call, end := database.Admit(ctx, db, admission.Chore, cmp.Or(s.Table, defaultTable), callTimeout)
+			err = panics.Call("schedule: the When or To of an entry", func() (err error) {
+				count, example, err = s.Problems(call)
+				return err
+			})
+			end()
+		}
+		switch check.Record(ctx, logger, entryCheckTask, err); {
+		case err != nil: // the last finding stays
+		case count == 0:
+			found = symptom.Finding{}
+			reporter.Set()
+		default:
+			found = symptom.Finding{
+				Kind: symptom.Service, Source: s.Name(), Name: symptom.EntriesName(s.Name()), Since: cmp.Or(found.Since, time.Now()),
+				Text: symptom.EntriesText(count, example.Name, example.Blocked),
+			}
+			reporter.Set(found)
+		}
+	}
+}
+
+// addJobs completes the status of each entry from its runs, with one query for each queue table.
+func (r *runner) addJobs(ctx context.Context, entries []*entryState, all []Status, rows rowIndex) {
+	h := historyReader{runner: r, rows: rows, described: make(map[settle.Place]string)}
+	links := make([]storedLink, len(entries))
+	ids := make(map[jobTable][]string)
+	readers := make(map[jobTable]jobReader) // nil for a table that only the target rows name
+	for i, p := range entries {
+		links[i], all[i].LastJob.Err = h.link(ctx, p)
+		table := links[i].jobTable
+		readers[table], _ = p.To.(jobReader)
+		for _, id := range slices.Compact([]string{links[i].lastJob.id, links[i].skips.holder}) {
+			if id != "" {
+				ids[table] = append(ids[table], id)
+			}
+		}
+	}
+	found := make(map[jobTable]foundJobs)
+	for table, wanted := range ids {
+		found[table] = r.findJobs(ctx, readers[table], table, wanted)
+	}
+	for i := range all {
+		if all[i].LastJob.Err == nil {
+			all[i].describe(links[i], found[links[i].jobTable])
+		}
+	}
+}
+
+// findJobs reads some jobs of a table. Without a queue, the table must have the standard columns.
+func (r *runner) findJobs(ctx context.Context, queue jobReader, table jobTable, ids []string) (found foundJobs) {
+	if queue == nil {
+		if queue, found.err = standardQueue(ctx, r.table.DB, r.table.DB.DB, table.schema, table.name); queue == nil {
+			found.err = cmp.Or(found.err, fmt.Errorf("schedule: queue table %q not found; ask a scheduler that has the entry", table.name))
+			return found
+		}
+	}
+	found.table = queue.Table()
+	found.byID, found.err = queue.StatesIn(ctx, nil, ids, "")
+	return found
+}
+
+// link returns the link that follows from an entry's recent runs.
+func (h historyReader) link(ctx context.Context, p *entryState) (l storedLink, err error) {
+	var history History
+	var table jobTable
+	var group string
+	switch queue, onTable := p.To.(jobReader); {
+	case onTable:
+		history, err = h.defined(ctx, p)
+		table, group = jobTable{queue.Table().Schema, queue.Table().Name}, queue.Table().GroupValue
+	case p.To == nil:
+		history = h.stored(p.Name, nil)
+		table.schema, table.name, _ = strings.Cut(tableOf(history.Queue), ".")
+		_, group, _ = strings.Cut(history.Queue, "/")
+	}
+	var state storedState
+	for _, run := range slices.Backward(history.Runs) {
+		state.record(storedRun{stamp(formatTime(run.At)), run.Trigger == TriggerManual, group, run.JobID}, table, run.Skipped)
+	}
+	return state.storedLink, err
+}
+
+// describe sets the fields that follow from the entry's link and from the jobs of its table.
+func (st *Status) describe(l storedLink, jobs foundJobs) {
+	if job, ok := jobs.byID[l.lastJob.id]; ok && strings.EqualFold(job.Group, l.lastJob.queue) {
+		l.lastJob.queue = job.Group // a target row has it in lower case
+	}
+	var s Stored
+	l.describe(&s, jobs)
+	st.LastJob, st.SkipReason, st.RunSkipped, st.KeyHolder = s.LastJob, s.SkipReason, s.RunSkipped, s.KeyHolder
+	st.Skipped = max(st.Skipped, s.Skipped)
+	// A key that is held for a time names no job, and the last job may have left the runs. Both are then the same.
+	l.skips.holder = cmp.Or(l.skips.holder, l.lastJob.id)
+	l.lastJob.id = cmp.Or(l.lastJob.id, l.skips.holder)
+	l.describe(&s, jobs)
+	st.Blocked = s.Blocked && l.skips.holder != ""
+}
+
+// standardQueue returns a queue of a table with the standard columns, or nil if the table does not exist.
+func standardQueue(ctx context.Context, db *database.Database, ex driver.Execer, home, name string) (jobReader, error) {
+	found, err := db.Dialect.Found(ctx, ex, home, name)
+	if err != nil || len(found) == 0 {
+		return nil, err
+	}
+	t := sqlq.Jobs(name, "queue")
+	if !slices.ContainsFunc(found, func(c schema.Column) bool { return c.Name == t.FinalState }) {
+		t = sqlq.Standard(name, "queue")
+	}
+	t.Schema = home
+	t.Priority = "" // the table may lack it
+	return engine.NewQueue(db, t), nil
+}
