@@ -314,7 +314,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 			}
 			o.acknowledge()
 			if o.Unique != nil && !o.Unique.Replace {
-				schema.NoteSkip(ctx)
+				schema.NoteSkip(ctx, o.message)
 			}
 			if o.tell {
 				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.Unique.Key, settle.ErrDuplicate))

@@ -14,11 +14,12 @@ import (
 // outgoing is a message being inserted.
 type outgoing struct {
 	schema.Values
-	err   *error // the message's result
-	named bool   // the caller supplied the ID
-	tell  bool   // the caller wants to know about duplicates
-	found int    // the outcome, such as OnceDone
-	runs  int    // number of insert attempts
+	message *settle.Message
+	err     *error // the message's result
+	named   bool   // the caller supplied the ID
+	tell    bool   // the caller wants to know about duplicates
+	found   int    // the outcome, such as OnceDone
+	runs    int    // number of insert attempts
 
 	written int64 // the rows that its INSERT has written; see [schema.SetRules].ChildInserts
 	locks   int64 // [schema.SetRules].ChildLocks before its INSERT
@@ -49,7 +50,7 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
 			continue
 		}
-		o := outgoing{Values: v, err: &errs[i], named: msgs[i].ID != "" && v.ID == any(msgs[i].ID), tell: v.Unique != nil && msgs[i].Unique.Tell}
+		o := outgoing{Values: v, message: &msgs[i], err: &errs[i], named: msgs[i].ID != "" && v.ID == any(msgs[i].ID), tell: v.Unique != nil && msgs[i].Unique.Tell}
 		if receipts != nil {
 			o.receipt = &receipts[i]
 			identifyRow(in.layout, &o.Values)

@@ -90,7 +90,7 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 			return fmt.Errorf("%s: recording message %d: %v; roll back", b.name, a.index, lost)
 		}
 		if a.found == schema.OnceThere {
-			schema.NoteSkip(ctx)
+			schema.NoteSkip(ctx, &msgs[a.index])
 		}
 	}
 	return b.resultError(ctx, tx, t, all, func(i int) error { return b.record(ctx, tx, msgs[i:i+1], run+1) })

@@ -38,6 +38,9 @@ type Store struct {
 	Table string
 	// TableSchema is the table's schema or database. If it is empty, the connection's default applies.
 	TableSchema string
+	// DeadLetter is the [settle.Options].DeadLetter of the jobs' queues, if that names a separate table. Without
+	// it, a job that has moved to such a table counts as gone.
+	DeadLetter string
 
 	tx   engine.Execer
 	inTx bool // In was called, possibly with nil

@@ -70,10 +70,18 @@ func (s *Store) Resume(ctx context.Context, name string) error {
 }
 
 // RunNow requests one extra job, even if the schedule is paused. A process that serves the store enqueues it
-// within about a second, unless its unique key is taken. Further requests until then have no effect. The last
-// and the next instant do not change. RunNow returns [ErrNoEntry] for an unknown name.
+// within about a second, and it becomes the schedule's last job. If its unique key is taken, [Stored].RunSkipped
+// shows that instead. Further requests until then have no effect, and the next instant does not change. RunNow
+// returns [ErrNoEntry] for an unknown name.
 func (s *Store) RunNow(ctx context.Context, name string) error {
 	return s.change(ctx, "running", name, (*storedRow).requestRun)
+}
+
+// RunOnce is like [Store.RunNow] for a request that may arrive twice, such as a form. last is the schedule's
+// [Stored].LastRunOnce when the request was made. Among all processes, only one call with that time requests a
+// job, and the others return [ErrAlreadyRun].
+func (s *Store) RunOnce(ctx context.Context, name string, last time.Time) error {
+	return s.change(ctx, "running", name, func(r *storedRow, now time.Time) error { return r.requestOnce(last, now) })
 }
 
 // Delete removes a schedule. Once that has committed, it enqueues nothing more. Enqueued jobs stay.

@@ -57,9 +57,9 @@ var (
 		{"due_at", nullZeroColumn, func(r *storedRow) any { return &r.due }},
 		{"failures", numberColumn, func(r *storedRow) any { return &r.failures }},
 		{"last_error", bytesColumn, func(r *storedRow) any { return &r.lastError }},
-		{"failing", flagColumn, func(r *storedRow) any { return new(r.failures > 0) }}, // only for the index
+		{"failing", flagColumn, func(r *storedRow) any { return new(r.lastError != "") }}, // only for the index
 		{"last_run_once", shortColumn, func(r *storedRow) any { return (*string)(&r.lastRunOnce) }},
-		{"linked_instant", shortColumn, func(r *storedRow) any { return (*string)(&r.linked) }},
+		{"linked_instant", shortColumn, func(r *storedRow) any { return new(string(r.last)) }}, // see scanRows
 		{"last_job_instant", shortColumn, func(r *storedRow) any { return (*string)(&r.lastJob.instant) }},
 		{"last_job_manual", flagColumn, func(r *storedRow) any { return &r.lastJob.manual }},
 		{"last_job_queue", shortColumn, func(r *storedRow) any { return &r.lastJob.queue }},
@@ -78,6 +78,11 @@ var (
 	firstStoreColumns = strings.Fields("schedule_name times zone queue missed job_body job_options " +
 		"paused next_instants last_instant run_requested due_at failures last_error failing")
 )
+
+// columnsNamed returns the columns with the names, which are separated by spaces.
+func columnsNamed(names string) []storeColumn {
+	return slices.DeleteFunc(slices.Clone(storeColumns), func(c storeColumn) bool { return !slices.Contains(strings.Fields(names), c.name) })
+}
 
 // columnNames returns the names, separated by commas.
 func columnNames(columns []storeColumn) string {

@@ -14,7 +14,6 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file enqueues the due jobs of a store. One transaction claims a batch of rows, publishes their jobs
@@ -261,22 +260,27 @@ func (r *storeRound) publishEach(ctx context.Context, tx driver.Execer, b *store
 // publish publishes the jobs of rows of b. Each retry gets more time, because the target may only be slow.
 func (r *storeRound) publish(ctx context.Context, tx driver.Execer, b *storeBatch, all ...*rowRuns) error {
 	var jobs []settle.Message
+	var rows []*storedRow
 	var failures int64
 	for _, runs := range all {
+		rows = append(rows, runs.row)
 		jobs = append(jobs, runs.jobs...)
 		failures = max(failures, runs.claimed.failures)
 	}
 	if len(jobs) == 0 {
 		return nil
 	}
-	var report schema.PublishReport
 	limit := time.Duration(failures+1) * (storePublishTimeout + time.Duration(len(jobs))*storeJobTimeout)
-	ctx, cancel := database.Line(r.db).Limit(schema.WithReport(ctx, &report), limit)
+	ctx, cancel := database.Line(r.db).Limit(ctx, limit)
 	defer cancel()
-	err := panics.Call("schedule: the To or a publish middleware of a store", func() error { return r.To.PublishIn(ctx, tx, jobs...) })
+	var skipped int
+	err := panics.Call("schedule: the To or a publish middleware of a store", func() (err error) {
+		skipped, err = r.publishLinked(ctx, tx, rows, jobs)
+		return err
+	})
 	switch {
 	case err == nil:
-		b.skipped += int(report.Skips.Load())
+		b.skipped += skipped
 		return nil
 	case database.Blocked(r.db, err):
 		return fmt.Errorf("waiting for an open transaction that holds the unique key or a lock on the table: %w", err)

@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -22,33 +23,42 @@ type jobReader interface {
 }
 
 // targetTable returns the table of s.To, and its queue. They are zero unless that is a queue table.
-func (s *Store) targetTable() (jobTable, jobReader) {
+func (s *Store) targetTable(ctx context.Context, ex driver.Execer) (table jobTable, queue jobReader, err error) {
 	queue, ok := s.To.(jobReader)
 	if !ok {
-		return jobTable{}, nil
+		return table, nil, nil
 	}
-	return jobTable{queue.Table().Schema, queue.Table().Name}, queue
+	db := s.DB.Database()
+	table.name = queue.Table().Name
+	own, ownErr := db.SchemaOf(ctx, ex, s.TableSchema, s.tableName())
+	if table.schema, err = db.SchemaOf(ctx, ex, queue.Table().Schema, table.name); table.schema == own {
+		table.schema = ""
+	}
+	return table, queue, cmp.Or(ownErr, err)
 }
 
 // readJobs calls read with a queue of a table, unless the table no longer exists. An error leaves the
 // caller's transaction usable.
-func (s *Store) readJobs(ctx context.Context, ex driver.Execer, table jobTable, read func(jobReader) error) error {
+func (s *Store) readJobs(ctx context.Context, t *storeTable, ex driver.Execer, table jobTable, read func(jobReader) error) error {
 	work := func() error {
-		if target, queue := s.targetTable(); target == table {
+		switch target, queue, err := s.targetTable(ctx, ex); {
+		case err != nil:
+			return err
+		case target == table:
 			return read(queue)
 		}
-		db := s.DB.Database()
-		found, err := db.Dialect.Found(ctx, ex, table.schema, table.name)
+		home := cmp.Or(table.schema, t.Schema)
+		found, err := t.DB.Dialect.Found(ctx, ex, home, table.name)
 		if err != nil || len(found) == 0 {
 			return err
 		}
-		t := sqlq.Jobs(table.name, "queue")
-		if !slices.ContainsFunc(found, func(c schema.Column) bool { return c.Name == t.ProcessedAt }) {
-			t = sqlq.Standard(table.name, "queue")
+		standard := sqlq.Jobs(table.name, "queue")
+		if !slices.ContainsFunc(found, func(c schema.Column) bool { return c.Name == standard.FinalState }) {
+			standard = sqlq.Standard(table.name, "queue")
 		}
-		t.Schema = table.schema
-		t.Priority = "" // the table may lack it
-		return read(engine.NewQueue(db, t))
+		standard.Schema = home
+		standard.Priority = "" // the table may lack it
+		return read(engine.NewQueue(t.DB, standard))
 	}
 	if s.inTx {
 		_, err := attempt(ctx, ex, work)
@@ -79,7 +89,7 @@ type foundJobs struct {
 }
 
 // findJobs reads the last jobs of rows, and the jobs that hold their keys, with one query for each table.
-func (s *Store) findJobs(ctx context.Context, ex driver.Execer, rows []*storedRow) map[jobTable]foundJobs {
+func (s *Store) findJobs(ctx context.Context, t *storeTable, ex driver.Execer, rows []*storedRow) map[jobTable]foundJobs {
 	wanted := make(map[jobTable][]string)
 	for _, r := range rows {
 		for _, id := range slices.Compact([]string{r.lastJob.id, r.skips.holder}) {
@@ -91,9 +101,9 @@ func (s *Store) findJobs(ctx context.Context, ex driver.Execer, rows []*storedRo
 	all := make(map[jobTable]foundJobs)
 	for table, ids := range wanted {
 		var found foundJobs
-		err := s.readJobs(ctx, ex, table, func(queue jobReader) (err error) {
+		err := s.readJobs(ctx, t, ex, table, func(queue jobReader) (err error) {
 			found.table = queue.Table()
-			found.byID, err = queue.StatesIn(ctx, ex, ids, "")
+			found.byID, err = queue.StatesIn(ctx, s.tx, ids, s.DeadLetter)
 			return err
 		})
 		found.err = err

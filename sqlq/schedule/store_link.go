@@ -1,7 +1,9 @@
 package schedule
 
 import (
+	"cmp"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
@@ -17,7 +19,7 @@ type LastJob struct {
 	ID string
 	// Queue is the queue or destination to which the job was sent.
 	Queue string
-	// Table and TableSchema name the queue table. They are empty for an outbox.
+	// Table and TableSchema name the queue table. Table is empty for an outbox.
 	Table, TableSchema string
 	// Manual reports that [Store.RunNow] or [Store.RunOnce] has requested the job.
 	Manual bool
@@ -44,18 +46,36 @@ const (
 	SkipMissed    SkipReason = "missed"    // with MissedNone, it could not be enqueued within a minute
 )
 
-// NeedsAttention reports whether the schedule fails, is overdue or blocked, or has a dead letter as its last
-// job. A paused schedule needs attention only if the job of a RunNow fails or is overdue.
-func (s *Stored) NeedsAttention() bool {
-	if s.Paused {
-		return s.Overdue || s.RunRequested && s.Err != nil
+// NeedsAttention reports whether [Stored.Problem] returns an error.
+func (s *Stored) NeedsAttention() bool { return s.Problem() != nil }
+
+// Problem returns why the schedule needs attention, or nil: it fails, is overdue or blocked, or its last job is
+// a dead letter. A paused schedule needs attention only if the job of a RunNow fails or is overdue.
+func (s *Stored) Problem() error {
+	switch {
+	case s.Paused && !s.RunRequested:
+		return nil
+	case s.Err != nil:
+		return s.Err
+	case s.Overdue:
+		return errStoreOverdue
+	case s.Paused:
+		return nil
+	case s.LastJob.State == sqlq.JobDead:
+		return fmt.Errorf("its last job, %s, is a dead letter: %s", s.LastJob.ID, cmp.Or(s.LastJob.Cause, "no cause is recorded"))
+	case !s.Blocked:
+		return nil
+	case s.KeyHolder == "":
+		return errors.New("its runs are skipped, because their unique key is taken")
 	}
-	return s.Overdue || s.Err != nil || s.Blocked || s.LastJob.State == sqlq.JobDead
+	return fmt.Errorf("its runs are skipped, because job %s has taken their unique key; cancel that job if it cannot finish", s.KeyHolder)
 }
+
+var errStoreOverdue = errors.New("due for more than a minute; check that a worker runs the store, and look for an open " +
+	"transaction that has changed the schedule, or for a slow database")
 
 // storedLink has the columns that link a schedule to its jobs.
 type storedLink struct {
-	linked   stamp
 	lastJob  storedRun
 	jobTable jobTable // has the jobs lastJob.id and skips.holder
 	skips    storedSkips
@@ -69,7 +89,8 @@ type storedRun struct {
 	id      string // of its job; empty if that is unknown
 }
 
-// jobTable names a queue table. It is zero for an outbox.
+// jobTable names a queue table. It is zero for an outbox. Its schema is empty if it is that of the store, so
+// that both can be restored under another name.
 type jobTable struct{ schema, name string }
 
 // storedSkips are the runs that were skipped since the last job.
@@ -99,6 +120,7 @@ func (s *storedState) record(run storedRun, table jobTable, duplicate bool) {
 	if len(run.id) > maxName {
 		run.id = ""
 	}
+	s.lastError = ""         // the target has accepted the job
 	if table != s.jobTable { // the id would name another job
 		s.jobTable = table
 		s.lastJob.id = ""
@@ -106,7 +128,6 @@ func (s *storedState) record(run storedRun, table jobTable, duplicate bool) {
 	if !duplicate {
 		s.lastJob = run
 		s.skips = storedSkips{}
-		s.lastError = ""
 		return
 	}
 	s.skips.holder = run.id
@@ -143,7 +164,7 @@ func (l *storedLink) describe(s *Stored, jobs foundJobs) {
 
 // err returns the error of the latest enqueue that has failed, or nil.
 func (s *storedState) err() error {
-	if s.failures == 0 {
+	if s.lastError == "" {
 		return nil
 	}
 	return errors.New(s.lastError)

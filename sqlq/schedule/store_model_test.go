@@ -23,6 +23,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
 )
 
 // This file compares a store with a model, on the fake clock. Three processes serve the store and crash, while
@@ -130,6 +131,7 @@ func (s *modelSchedule) follow(old *modelSchedule, now time.Time) {
 
 // modelSchedule is what the model knows of one schedule.
 type modelSchedule struct {
+	link           modelLink
 	put            Stored
 	times          modelTimes
 	missed         Missed
@@ -399,6 +401,7 @@ func (m *storeModel) newVersion(name string) (_ Stored, commit func()) {
 	return next.put, func() {
 		if old := m.schedules[name]; old != nil {
 			next.follow(old, now)
+			next.link = old.link
 		}
 		m.schedules[name] = &next
 	}
@@ -462,6 +465,7 @@ func (m *storeModel) pay(j storedJob) {
 		MissedLast: i >= 0 && !superseded,
 		MissedNone: i >= 0 && !superseded && enqueued.Sub(j.instant) <= time.Minute,
 	}
+	s.link = modelLink{job: j, enqueued: enqueued, manual: !allowed[s.missed]}
 	if allowed[s.missed] {
 		s.settle(i + 1)
 		return
@@ -479,11 +483,18 @@ func (m *storeModel) compare(stored Stored, now time.Time) {
 	if handled := len(slices.DeleteFunc(slices.Clone(s.owed), pending)); handled > 0 {
 		tooOld := s.missed == MissedNone && now.Sub(s.owed[handled-1].Add(s.offset)) > time.Minute
 		require.True(m.t, taken || tooOld, "%q has lost %v", stored.Name, s.owed[:handled])
+		for _, at := range s.owed[:handled] {
+			s.link.skip(at.Add(s.offset))
+		}
+		s.link.failed = s.link.failed && !taken
 		s.settle(handled)
 	}
-	if taken && !stored.RunRequested {
+	if taken && !stored.RunRequested && !s.requested.IsZero() {
+		s.link.runSkipped = s.requested
+		s.link.failed = false
 		s.requested = time.Time{}
 	}
+	s.link.compare(m.t, stored)
 	var next time.Time
 	switch {
 	case len(s.owed) > 0:
@@ -499,6 +510,38 @@ func (m *storeModel) compare(stored Stored, now time.Time) {
 	}
 }
 
+// modelLink is a schedule's last job, and what has happened since.
+type modelLink struct {
+	job        storedJob
+	enqueued   time.Time
+	manual     bool
+	skipped    int
+	runSkipped time.Time
+	failed     bool // it has shown an error, and no job has been published since
+}
+
+// skip counts an instant without a job, unless a requested job has followed it.
+func (l *modelLink) skip(at time.Time) {
+	if !l.manual || at.After(l.enqueued) {
+		l.skipped++
+	}
+}
+
+func (l *modelLink) compare(t *testing.T, stored Stored) {
+	var want LastJob
+	if l.job.id != 0 {
+		want = LastJob{ID: fmt.Sprint(l.job.id), Queue: l.job.queue, Table: "jobs", Manual: l.manual, State: sqlq.JobReady}
+	}
+	require.Equal(t, want, stored.LastJob, "the last job of %q", stored.Name)
+	require.Equal(t, l.job.instant, stored.Last, "the last run of %q", stored.Name)
+	require.Equal(t, l.skipped, stored.Skipped, "the skipped instants of %q", stored.Name)
+	require.Equal(t, l.skipped > 0, stored.SkipReason != "", stored.Name)
+	require.Equal(t, stored.SkipReason == SkipDuplicate, stored.Blocked, "no job of %q ever runs", stored.Name)
+	require.Equal(t, l.runSkipped, stored.RunSkipped, "the skipped request of %q", stored.Name)
+	require.False(t, l.failed && stored.Err == nil, "%q has lost its error", stored.Name)
+	l.failed = stored.Err != nil
+}
+
 // catchUp lets a healthy process run. No run may then be late, unless its own job was rejected.
 func (m *storeModel) catchUp() {
 	m.note("catch up")
@@ -507,6 +550,7 @@ func (m *storeModel) catchUp() {
 	m.start(p)
 	began := time.Now()
 	m.pass(4 * time.Second)
+	problemNames(m.t, m.Store)
 	for name, s := range m.schedules {
 		if began.After(s.excused) {
 			require.False(m.t, slices.ContainsFunc(s.owed, began.Add(-s.offset).After), "%q still owes %v", name, s.owed)

@@ -5,20 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
-	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file reads stored schedules.
-
-const (
-	defaultStorePage = 100
-	maxStorePage     = 1000
-)
 
 // Get returns a schedule, or [ErrNoEntry]. The result can be changed and passed to Put.
 func (s *Store) Get(ctx context.Context, name string) (found Stored, err error) {
@@ -27,56 +19,47 @@ func (s *Store) Get(ctx context.Context, name string) (found Stored, err error) 
 			return ErrNoEntry
 		}
 		args := schema.Args{}
-		rows, now, err := t.selectRows(ctx, ex, t.byName([]string{name}, args), args)
-		if err != nil || len(rows) == 0 {
+		all, err := s.selectStored(ctx, t, ex, t.byName([]string{name}, args), args)
+		if err != nil || len(all) == 0 {
 			return cmp.Or(err, ErrNoEntry)
 		}
-		found = rows[0].stored(rows[0].times.parse(), now)
+		found = all[0]
 		return nil
 	})
 	return found, err
 }
 
-// List returns the schedules whose names begin with prefix, sorted bytewise. No character of prefix is
-// special. limit is the size of the page: 100 if it is not positive, and at most 1,000.
-//
-// after is empty for the first page. For each further page, pass the next of the previous one. next is
-// empty on the last page.
-func (s *Store) List(ctx context.Context, prefix, after string, limit int) (page []Stored, next string, err error) {
-	limit = min(cmp.Or(max(limit, 0), defaultStorePage), maxStorePage)
-	err = s.read(ctx, "listing schedules", func(ctx context.Context, t *storeTable, ex driver.Execer) error {
-		switch {
-		case !isStoredName(after):
-			return settle.Permanent(t.Reject(settingname.After, fmt.Sprintf("invalid position %.40q", after), "pass the next of the previous page"))
-		case !isStoredName(prefix):
-			return nil // no name begins with it
-		}
-		from := t.DB.Dialect.First(t.Ref()+" WHERE schedule_name >= :start AND schedule_name <> :after ORDER BY schedule_name", limit+1)
-		rows, now, err := t.selectRows(ctx, ex, from, schema.Args{"start": t.text(max(prefix, after)), "after": t.text(after)})
-		if err != nil {
-			return err
-		}
-		whens := storedWhens{}
-		for _, r := range rows {
-			switch {
-			case !strings.HasPrefix(r.name, prefix):
-			case len(page) == limit:
-				next = page[limit-1].Name
-			default:
-				page = append(page, r.stored(whens.get(r.times).When, now))
-			}
-		}
-		return nil
-	})
-	return page, next, err
+// selectStored returns the schedules of a query that continues with from, with the states of their jobs.
+func (s *Store) selectStored(ctx context.Context, t *storeTable, ex driver.Execer, from string, args schema.Args) (all []Stored, err error) {
+	rows, now, err := t.selectRows(ctx, ex, from, args)
+	if err != nil {
+		return nil, err
+	}
+	jobs := s.findJobs(ctx, t, ex, rows)
+	whens := storedWhens{}
+	for _, r := range rows {
+		found := r.stored(whens.get(r.times).When, now)
+		r.describe(&found, jobs[r.jobTable])
+		found.LastJob.TableSchema = cmp.Or(found.LastJob.TableSchema, s.TableSchema)
+		all = append(all, found)
+	}
+	return all, nil
 }
 
 // Overdue counts the schedules whose enqueue fails, or has been due for more than a minute, and returns one
-// of them. It also works while no process serves the store. Its cost grows only with the count.
+// of them. It also works while no process serves the store. Unlike that of [Store.Problems], its cost grows
+// only with the count.
 func (s *Store) Overdue(ctx context.Context) (count int, example Stored, err error) {
+	return s.count(ctx, "counting overdue schedules", func(ctx context.Context, t *storeTable, ex driver.Execer) (int, string, error) {
+		return t.late(ctx, ex)
+	})
+}
+
+// count returns the result of a counter, and the schedule that it names.
+func (s *Store) count(ctx context.Context, doing string, counter func(context.Context, *storeTable, driver.Execer) (int, string, error)) (count int, example Stored, err error) {
 	var name string
-	err = s.read(ctx, "counting overdue schedules", func(ctx context.Context, t *storeTable, ex driver.Execer) (err error) {
-		count, name, err = t.late(ctx, ex)
+	err = s.read(ctx, doing, func(ctx context.Context, t *storeTable, ex driver.Execer) (err error) {
+		count, name, err = counter(ctx, t, ex)
 		return err
 	})
 	if err != nil || count == 0 {

@@ -254,12 +254,12 @@ func (s *storedState) fail(cause error, now time.Time) {
 	s.due = now.Add(delay).UnixMicro()
 }
 
-// stored returns the row as Get and List do.
+// stored returns the row as Get and List do, without the fields that describe sets.
 func (r *storedRow) stored(w When, now time.Time) Stored {
 	first := r.firstRun()
 	s := Stored{
 		Name: r.name, When: w, Queue: r.queue, Destination: r.queue, Job: r.job, Missed: Missed(r.missed), Paused: r.paused,
-		Last: r.last.orZero(), Next: r.next(), RunRequested: r.requested != "", Overdue: !first.IsZero() && now.Sub(first) > missedAfter,
+		Next: r.next(), RunRequested: r.requested != "", Overdue: !first.IsZero() && now.Sub(first) > missedAfter,
 		Err: r.err(), LastRunOnce: r.lastRunOnce.orZero(),
 		Start: r.start.orZero(), End: r.end.orZero(), Spread: r.spread,
 	}

@@ -25,7 +25,10 @@ import (
 const (
 	storePoll   = time.Second           // the longest time between polls, which find the changes of other processes
 	storeGather = 50 * time.Millisecond // the pause after a small batch, so that later runs share a transaction
-	storeCheck  = 15 * time.Second      // between counts of overdue schedules
+	storeCheck  = 15 * time.Second      // between counts of the schedules that need attention
+	// A slow count is followed by a pause that is storeCheckRest times as long, up to maxStoreCheck.
+	storeCheckRest = 100
+	maxStoreCheck  = 2 * time.Minute
 	// Due rows that are locked are tried again after firstLocked, and the delay doubles up to lastLocked.
 	firstLocked = 200 * time.Millisecond
 	lastLocked  = 2 * time.Second
@@ -42,6 +45,7 @@ type storeWorker struct {
 	logger   *slog.Logger
 	retries  chan time.Time // receives the database's time when a retry is due
 	warnings throttle.Keyed
+	ids      idSupport
 	locked   lockedRows // only enqueueDue uses it
 }
 
@@ -75,7 +79,7 @@ func (l *lockedRows) observe(o storeOutlook) {
 // schedule. Any number of processes may run it, and at least one must.
 //
 // Serve returns a [*settle.ConfigError] if the table is unusable at start. Other failures are logged and
-// retried. The schedules that [Store.Overdue] counts are one of the runtime's symptoms. After a successful
+// retried. The schedules that [Store.Problems] counts are one of the runtime's symptoms. After a successful
 // start, only an unreachable database fails [settle.Runtime.Ready].
 func (s *Store) Serve(ctx context.Context, report func(error)) error {
 	t, err := s.describe()
@@ -94,7 +98,7 @@ func (s *Store) Serve(ctx context.Context, report func(error)) error {
 	}
 	var loops sync.WaitGroup
 	loops.Go(func() { w.retryFailed(ctx) })
-	loops.Go(func() { w.reportOverdue(ctx) })
+	loops.Go(func() { w.reportProblems(ctx) })
 	w.enqueueDue(ctx, report)
 	loops.Wait()
 	return nil
@@ -197,7 +201,7 @@ func (w *storeWorker) act(ctx context.Context, from time.Time, outlook storeOutl
 
 var (
 	storeRetryTask = outage.Task{Name: "retrying stored schedules", Effect: "schedules that have failed are not enqueued"}
-	storeCheckTask = outage.Task{Name: "counting overdue stored schedules", Effect: "they are not reported"}
+	storeCheckTask = outage.Task{Name: "counting the problems of stored schedules", Effect: "they are not reported"}
 )
 
 // retryFailed retries a few failed rows in each storePoll, and whole batches while they succeed. A failure
@@ -221,24 +225,24 @@ func (w *storeWorker) retryFailed(ctx context.Context) {
 	}
 }
 
-// reportOverdue passes the failing and overdue schedules to the runtime as one finding, until ctx ends.
-func (w *storeWorker) reportOverdue(ctx context.Context) {
+// reportProblems passes the schedules that need attention to the runtime as one finding, until ctx ends.
+func (w *storeWorker) reportProblems(ctx context.Context) {
 	var check outage.Check
 	reporter := symptom.NewReporter(ctx)
 	defer reporter.Set()
-	for ctxtime.Sleep(ctx, storeCheck) {
+	for pause := storeCheck; ctxtime.Sleep(ctx, pause); {
+		began := time.Now()
 		call, end := database.Admit(ctx, w.db, admission.Chore, w.tableName(), callTimeout)
-		count, example, err := w.Overdue(call)
+		count, example, err := w.Problems(call)
 		end()
+		pause = min(max(storeCheck, storeCheckRest*time.Since(began)), maxStoreCheck)
 		check.Record(ctx, w.logger, storeCheckTask, err)
 		switch {
 		case err != nil: // the last finding stays
 		case count == 0:
 			reporter.Set()
 		default:
-			reporter.Result(w.Name(), symptom.StoreText(count, example.Name), cmp.Or(example.Err, errStoreOverdue))
+			reporter.Result(w.Name(), symptom.StoreText(count, example.Name), cmp.Or(example.Problem(), errors.New("it has just changed")))
 		}
 	}
 }
-
-var errStoreOverdue = errors.New("due for more than a minute; look for an open transaction that has changed the schedule, or for a slow database")

@@ -201,7 +201,7 @@ func TestStoreServe_PollsOnceASecondWhileIdle(t *testing.T) {
 		elapse(time.Second / 2)
 		calls, begins := counter.Calls.Load(), counter.Begins.Load()
 		elapse(time.Minute)
-		assert.EqualValues(t, 60+4, counter.Calls.Load()-calls, "the polls, and four checks for overdue schedules")
+		assert.EqualValues(t, 60+4*2, counter.Calls.Load()-calls, "the polls, and four checks for problems")
 		assert.Equal(t, begins, counter.Begins.Load())
 	}, sqltest.SQLite)
 }
@@ -268,6 +268,7 @@ func TestStoreServe_IsolatesFailingSchedules(t *testing.T) {
 			assert.Len(t, runs[name], 6, "%s has lost no instant", name)
 		}
 		assert.Len(t, runs["instants"], 1)
+		elapse(time.Minute) // its error has stayed until that job
 		assert.Empty(t, rt.Symptoms())
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/bits"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -47,7 +48,12 @@ func (t *storeTable) explain(ctx context.Context, ex driver.Execer, doing string
 			invalid.Fix = "call App.ScheduleStore before App.Migrate, pass the store's Migrations to Migrate, or correct the name; " + schema.IfPrefixedFix
 			return invalid
 		}
-		if missing := migrate.MissingColumns(t.addedColumns(), found); len(missing) > 0 && unread == nil {
+		if unread != nil && errors.As(t.Explain(doing, err), new(*settle.ConfigError)) { // err has aborted the caller's transaction
+			ctx, cancel := context.WithTimeout(ctx, time.Second) // the pool may have no other connection
+			defer cancel()
+			found, _ = t.DB.Dialect.Found(ctx, t.DB.DB, t.Schema, t.Name)
+		}
+		if missing := migrate.MissingColumns(t.addedColumns(), found); len(missing) > 0 && len(found) > 0 {
 			return t.Reject("Table", fmt.Sprintf("the table has no column %q: it lacks migration %d", missing[0].Name, storeRunsVersion),
 				"call Migrate with the store's Migrations, run settle migrate -tables stored-schedule, or apply the step with your migration tool")
 		}
@@ -138,16 +144,32 @@ func bit(set bool) int64 {
 // selectRows returns the rows of a query that continues with from, and the database's time. The time is zero
 // if there is no row.
 func (t *storeTable) selectRows(ctx context.Context, ex driver.Execer, from string, args schema.Args) (all []*storedRow, now time.Time, err error) {
-	var row storedRow
-	var clock int64
-	dest := append(scanInto(storeColumns, &row), &clock)
-	err = t.Query(ctx, ex, fmt.Sprintf("SELECT %s, %s FROM %s", columnNames(storeColumns), t.Clock(), from), args, func(rows driver.Rows) error {
-		err := rows.Scan(dest...)
-		all = append(all, new(row))
-		now = time.UnixMicro(clock)
-		return err
+	err = t.scanRows(ctx, ex, storeColumns, from, args, func(r *storedRow, clock time.Time) {
+		all = append(all, new(*r))
+		now = clock
 	})
 	return all, now, err
+}
+
+// scanRows is like selectRows for some columns. visit must not retain the row.
+//
+// Every write copies last_instant to linked_instant. They differ once a worker of an older release, which
+// does not know the link's columns, has advanced the row.
+func (t *storeTable) scanRows(ctx context.Context, ex driver.Execer, columns []storeColumn, from string, args schema.Args, visit func(*storedRow, time.Time)) error {
+	var row storedRow
+	var linked, clock int64
+	dest := append(scanInto(columns, &row), &linked, &clock)
+	query := fmt.Sprintf("SELECT %s, CASE WHEN linked_instant = last_instant THEN 1 ELSE 0 END, %s FROM %s", columnNames(columns), t.Clock(), from)
+	return t.Query(ctx, ex, query, args, func(rows driver.Rows) error {
+		if err := rows.Scan(dest...); err != nil {
+			return err
+		}
+		if linked == 0 {
+			row.unlink()
+		}
+		visit(&row, time.UnixMicro(clock))
+		return nil
+	})
 }
 
 // reserve locks a name, and inserts a placeholder if it has no row. A locking read of a missing row would
@@ -232,28 +254,73 @@ func (t *storeTable) claim(ctx context.Context, tx driver.Execer, c storeClaim, 
 	return t.selectRows(ctx, tx, from, args)
 }
 
-// saveStates writes the changed states of locked rows, with one statement for each distinct state.
+// The most rows of one statement of saveStates. Its cost is quadratic, more so with the drivers of SQLite.
+const (
+	maxSaved          = 128
+	maxSavedOneWriter = 32
+)
+
+var (
+	jobIDColumns       = columnsNamed("last_job_id key_holder")
+	sharedStateColumns = slices.DeleteFunc(slices.Clone(stateColumns), func(c storeColumn) bool {
+		return slices.ContainsFunc(jobIDColumns, func(id storeColumn) bool { return id.name == c.name })
+	})
+)
+
+// saveStates writes the changed states of locked rows. Rows whose states differ only in job ids share a statement.
 func (t *storeTable) saveStates(ctx context.Context, tx driver.Execer, rows []*storedRow) error {
-	groups := make(map[storedState][]string)
+	groups := make(map[storedState][]*storedRow)
 	for _, r := range rows {
-		groups[r.storedState] = append(groups[r.storedState], r.name)
+		shared := r.storedState
+		shared.lastJob.id = ""
+		shared.skips.holder = ""
+		groups[shared] = append(groups[shared], r)
+	}
+	size := maxSaved
+	if t.DB.OneWriter {
+		size = maxSavedOneWriter
 	}
 	var steps []driver.Step
 	var changed int64
-	for state, names := range groups {
-		args := schema.Args{}
-		set := t.assign(stateColumns, &storedRow{storedState: state}, args)
-		step, err := t.Step(fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.through("PRIMARY"), set, t.locked(names, args)), args)
-		if err != nil {
-			return err
+	for _, group := range groups {
+		for part := range slices.Chunk(group, size) {
+			step, err := t.Step(t.saveShared(part))
+			if err != nil {
+				return err
+			}
+			step.Touched = func(n int64) { changed += n }
+			steps = append(steps, step)
 		}
-		step.Touched = func(n int64) { changed += n }
-		steps = append(steps, step)
 	}
 	if err := tx.Batch(ctx, steps); err != nil || changed == int64(len(rows)) {
 		return err
 	}
 	return errStoreSuppressed // the instants would be enqueued again
+}
+
+// saveShared returns the statement of saveStates for rows that share one.
+func (t *storeTable) saveShared(rows []*storedRow) (string, schema.Args) {
+	args := schema.Args{}
+	names := make([]string, len(rows))
+	for i, r := range rows {
+		names[i] = r.name
+	}
+	var set strings.Builder
+	set.WriteString(t.assign(sharedStateColumns, rows[0], args))
+	for _, c := range jobIDColumns {
+		if !slices.ContainsFunc(rows, func(r *storedRow) bool { return *c.field(r).(*string) != *c.field(rows[0]).(*string) }) {
+			set.WriteString(", " + t.assign([]storeColumn{c}, rows[0], args))
+			continue
+		}
+		set.WriteString(", " + c.name + " = CASE schedule_name")
+		for i := range 1 << bits.Len(uint(len(rows)-1)) { // the parameters of named
+			n := strconv.Itoa(i)
+			args[c.name+n] = t.value(c, rows[min(i, len(rows)-1)])
+			set.WriteString(" WHEN :name" + n + " THEN :" + c.name + n)
+		}
+		set.WriteString(" END")
+	}
+	return fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.through("PRIMARY"), &set, t.locked(names, args)), args
 }
 
 // storeOutlook is the result of a poll.
@@ -291,7 +358,7 @@ func (t *storeTable) late(ctx context.Context, ex driver.Execer) (count int, nam
 	before := o.now.Add(-missedAfter)
 	var conditions []string // with stale statistics, even an empty count could scan the table
 	if !o.retry.IsZero() {
-		conditions = append(conditions, "failing = 1")
+		conditions = append(conditions, "failing = 1 AND due_at IS NOT NULL")
 	}
 	if !o.due.IsZero() && o.due.Before(before) {
 		conditions = append(conditions, "failing = 0 AND due_at < :before")

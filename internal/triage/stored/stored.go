@@ -10,18 +10,18 @@ import (
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
-// Problems returns one item for the overdue and failing schedules of a store, or none. It needs no
+// Problems returns one item for the schedules of a store that need attention, or none. It needs no
 // worker, and has the subject of a worker's own report, so that the two merge.
 func Problems(ctx context.Context, store *schedule.Store) ([]control.Attention, error) {
-	n, example, err := store.Overdue(ctx)
+	n, example, err := store.Problems(ctx)
 	if err != nil || n == 0 {
 		return nil, err
 	}
 	a := control.Attention{Kind: symptom.Service, Name: store.Name(), Text: symptom.StoreText(n, example.Name)}
-	if example.Err != nil {
-		a.Err = example.Err.Error()
-	} else {
+	if example.Overdue && example.Err == nil {
 		a.Text += " Check that a worker runs the store."
+	} else if problem := example.Problem(); problem != nil {
+		a.Err = problem.Error()
 	}
 	return []control.Attention{a}, nil
 }

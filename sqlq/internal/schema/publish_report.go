@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -12,6 +13,8 @@ import (
 type PublishReport struct {
 	// Skips counts the messages that were skipped as duplicates.
 	Skips atomic.Int64
+	// OnSkip, if set, is called with each of those messages.
+	OnSkip func(*settle.Message)
 	// Receipts is filled by the first publish of that many messages to the queue with the name Queue.
 	Receipts []sqlq.Receipt
 	Queue    string
@@ -27,9 +30,12 @@ func WithReport(ctx context.Context, report *PublishReport) context.Context {
 }
 
 // NoteSkip counts one skipped message, if ctx descends from [WithReport].
-func NoteSkip(ctx context.Context) {
+func NoteSkip(ctx context.Context, m *settle.Message) {
 	if report, ok := ctx.Value(reportKey{}).(*PublishReport); ok {
 		report.Skips.Add(1)
+		if report.OnSkip != nil {
+			report.OnSkip(m)
+		}
 	}
 }
 
