@@ -48,7 +48,7 @@ func (t *storeTable) explain(ctx context.Context, ex driver.Execer, doing string
 			invalid.Fix = "call App.ScheduleStore before App.Migrate, pass the store's Migrations to Migrate, or correct the name; " + schema.IfPrefixedFix
 			return invalid
 		}
-		if unread != nil && errors.As(t.Explain(doing, err), new(*settle.ConfigError)) { // err has aborted the caller's transaction
+		if unread != nil && isRejected(t.DB, err) { // err has aborted the caller's transaction
 			ctx, cancel := context.WithTimeout(ctx, time.Second) // the pool may have no other connection
 			defer cancel()
 			found, _ = t.DB.Dialect.Found(ctx, t.DB.DB, t.Schema, t.Name)
