@@ -316,6 +316,11 @@ func _() {
 	var orders settle.DepthSource
 }
 
+// stored-schedules.md
+func _() {
+	var store *schedule.Store
+}
+
 // unit-testing.md
 func _() {
 	type Receipt struct{}

@@ -1,4 +1,7 @@
 package headers
 
-// StoredSchedule is the header that names the stored schedule of a job.
-const StoredSchedule = "x-settle-schedule"
+// The headers of the jobs of a stored schedule.
+const (
+	StoredSchedule   = "x-settle-schedule"    // the name
+	StoredScheduleAt = "x-settle-schedule-at" // the instant in RFC 3339
+)

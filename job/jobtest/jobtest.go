@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/job"
@@ -178,6 +179,14 @@ func Delivery[T any](t testing.TB, typ *job.Type[T], args T, options ...job.Opti
 		}
 	}
 	return deliveryOf(m)
+}
+
+// Scheduled makes a job look like the run of a stored schedule, so that schedule.InstantOf returns name and at.
+// Pass it to [Run], [Delivery] or [NewRunner].
+func Scheduled(name string, at time.Time) job.Option {
+	return func(m *settle.Message) error {
+		return errors.Join(job.Header(headers.StoredSchedule, name)(m), job.Header(headers.StoredScheduleAt, at.UTC().Format(time.RFC3339Nano))(m))
+	}
 }
 
 func deliveryOf(m settle.Message) *settle.Delivery {
