@@ -21,8 +21,6 @@ func (s *shell) jobsDelete(ctx context.Context, cmd *cli.Command) error {
 		return usageErrorf("no jobs are selected; give their IDs, or -state, %s or -cause-id", searchList)
 	case hasText && strings.TrimSpace(text) == "":
 		return usageErrorf("-text is empty; give it a value or remove it")
-	case sel.DeadLetter != "" && s.coversSeveral():
-		return usageErrorf("-dead applies to one queue; give that queue as the argument, instead of -queue")
 	}
 	sel.outbox = cmd.String("outbox")
 	return s.changeJobs(ctx, sel, change{action.Change{Kind: action.Erase}, "permanently delete %s", "deleted", jobs})

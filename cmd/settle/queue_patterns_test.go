@@ -141,6 +141,7 @@ func TestQueueFlag_RejectsUnclearSelections(t *testing.T) {
 		"jobs cancel -yes -all -queue t-a.dead":             "is the dead-letter queue of",
 		"jobs cancel -yes -all t-a t-b":                     "use -queue",
 		"jobs list t-a t-b":                                 "-queue PATTERN",
+		"jobs delete -yes -key k -queue * -dead x":          "-dead applies to one queue; name that queue",
 		"jobs list -queue * -dead x":                        "-dead applies to one queue",
 		"dead delete -yes -queue *":                         "select dead letters either",
 		"dead delete -yes -all -queue * -allow-live":        "-allow-live applies to one queue",

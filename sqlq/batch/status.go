@@ -8,9 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
@@ -112,7 +110,7 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 	if q.State != "" && !slices.Contains(States(), q.State) {
 		return nil, "", bs.reject("State", fmt.Sprintf("%q is not a state of a batch", q.State), fmt.Sprintf("use one of %v", States()))
 	}
-	if !utf8.ValidString(q.After) || strings.ContainsRune(q.After, 0) { // PostgreSQL cannot compare it
+	if schema.InvalidText(q.After) != "" { // PostgreSQL cannot compare it
 		return nil, "", bs.reject(settingname.After, fmt.Sprintf("invalid position %.40q", q.After), "pass the next value of the previous page")
 	}
 	where := "1 = 1"

@@ -49,7 +49,7 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult,
 			return err
 		}
 		e.byFilter = true
-		e.oneQueue = d.Table == nil && firstOf(deadGroups) != q.table.GroupValue
+		e.oneQueue = d.Table == nil && cmp.Or(deadGroups...) != q.table.GroupValue
 		ids, err := find(e)
 		if err != nil {
 			return e.failed("selecting the jobs to delete", err)
@@ -70,7 +70,7 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult,
 	var skipped error
 	switch {
 	case f.State == "":
-		err = run(q, sqlq.JobChange{DeadLetter: firstOf(deadGroups)}, walk)
+		err = run(q, sqlq.JobChange{DeadLetter: cmp.Or(deadGroups...)}, walk)
 	case d.Table != nil:
 		var parts []action.Part
 		parts, skipped, err = q.selectInTable(ctx, f, *d.Table)
@@ -82,7 +82,7 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult,
 			})
 		}
 	case f.State != sqlq.JobDead || len(deadGroups) > 0:
-		f.DeadLetter = firstOf(deadGroups)
+		f.DeadLetter = cmp.Or(deadGroups...)
 		err = run(q, sqlq.JobChange{IfState: f.State, DeadLetter: f.DeadLetter}, func(e *erasure) ([]any, error) {
 			ids, err := q.SelectJobs(ctx, f)
 			return e.l.ParseIDs(ids), err
@@ -99,13 +99,6 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult,
 		}
 	}
 	return sum, cmp.Or(err, errors.Join(skipped, q.remains(sum)))
-}
-
-func firstOf(names []string) string {
-	if len(names) == 0 {
-		return ""
-	}
-	return names[0]
 }
 
 // deadLettersOf returns the dead-letter groups and tables that a deletion covers.
