@@ -6,6 +6,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -41,7 +42,7 @@ func (a *App[Q]) deleteJobs(ctx context.Context, tx engine.Execer, f sqlq.JobFil
 func (a *App[Q]) ownGroups() action.Groups {
 	groups := action.Groups{Consumed: make(map[string]bool), Owners: make(map[string][]string)}
 	if name := a.batches.options.DeadTable; name != "" {
-		groups.Owners["table:"+name] = nil
+		groups.Owners[tableprefix.DeadLetter+name] = nil
 	}
 	a.queuesMu.Lock()
 	defer a.queuesMu.Unlock()

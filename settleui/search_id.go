@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -109,7 +110,7 @@ func (h *handler) queuesWithID(ctx context.Context, lookup *idLookup) (known, un
 		switch result := lookup.in(ctx, q.jobs); {
 		case result.has(q):
 			known = append(known, q)
-		case !result.whole || strings.HasPrefix(q.deadLetter, "table:"):
+		case !result.whole || strings.HasPrefix(q.deadLetter, tableprefix.DeadLetter):
 			unknown = append(unknown, q)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/tableprefix"
 )
 
 // deadList is `settle dead list`.
@@ -63,7 +64,7 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 
 // checkDeadName reports a misspelled dead-letter queue in the argument, after nothing was found in it.
 func (s *shell) checkDeadName(ctx context.Context, srv server, dlq string) error {
-	if s.coversSeveral() || strings.HasPrefix(dlq, outboxPrefix) || strings.HasPrefix(dlq, tablePrefix) {
+	if s.coversSeveral() || strings.HasPrefix(dlq, outboxPrefix) || strings.HasPrefix(dlq, tableprefix.DeadLetter) {
 		return nil
 	}
 	return s.checkName(ctx, srv, dlq, acceptUnknown)

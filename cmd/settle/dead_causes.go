@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/tableprefix"
 )
 
 // causeGroup is one row of `settle dead list`.
@@ -85,7 +86,7 @@ func (s *shell) readCauses(ctx context.Context, d *deadScope, queues []action.De
 func (s *shell) suggestRedrive(d *deadScope, first causeGroup) {
 	again := "settle" + s.repeatedFlags() + " dead"
 	flags := flagIfSet("from", d.From)
-	if d.Table != nil && strings.HasPrefix(first.dlq, tablePrefix) { // it holds several queues
+	if d.Table != nil && strings.HasPrefix(first.dlq, tableprefix.DeadLetter) { // it holds several queues
 		flags = flagIfSet("from", first.From)
 	}
 	if d.names.allowLive {

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -169,7 +170,7 @@ func (w withDeadTable) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 		if !found {
 			all = slices.Insert(all, i, sqlq.TableQueue{Name: q.Name})
 		}
-		all[i].DeadLetter = cmp.Or(all[i].DeadLetter, tablePrefix+w.dead.Table().Name)
+		all[i].DeadLetter = cmp.Or(all[i].DeadLetter, tableprefix.DeadLetter+w.dead.Table().Name)
 	}
 	return all, err
 }

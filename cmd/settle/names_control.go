@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -117,7 +118,7 @@ func isMissing(ctx context.Context, b brokerServer, p settle.Place) bool {
 }
 
 func (s *shell) locateInDatabase(ctx context.Context, t *sqlBackend, name string) *location {
-	if s.allowUnknown || strings.HasPrefix(name, outboxPrefix) || strings.HasPrefix(name, tablePrefix) {
+	if s.allowUnknown || strings.HasPrefix(name, outboxPrefix) || strings.HasPrefix(name, tableprefix.DeadLetter) {
 		return nil
 	}
 	// A plain name means a table without groups only if the default table is unusable.

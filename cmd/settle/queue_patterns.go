@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -113,7 +114,7 @@ func (s *shell) listedQueues(in *tableSelection) (queues []action.Entry) {
 func (in *tableSelection) tableOf(b sqlq.Browser) *action.Table {
 	t := &action.Table{Jobs: b, Groups: in.filter.Groups, Queues: in.filter.Queues}
 	for _, e := range in.listed {
-		if strings.HasPrefix(e.DeadLetter, tablePrefix) {
+		if strings.HasPrefix(e.DeadLetter, tableprefix.DeadLetter) {
 			t.DeadTables = append(t.DeadTables, e.TableQueue)
 		}
 	}

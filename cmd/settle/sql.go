@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -34,9 +35,6 @@ type sqlBackend struct {
 
 // outboxPrefix, followed by a table name, names the dead letters of an outbox.
 const outboxPrefix = "outbox:"
-
-// tablePrefix, followed by a table name, names a separate dead-letter table.
-const tablePrefix = "table:"
 
 // deadSuffix, appended to a queue's name, is the conventional name of its dead-letter queue.
 const deadSuffix = action.DeadSuffix
@@ -177,7 +175,7 @@ func (t *sqlBackend) dead(ctx context.Context, dlq, from string) (deadletter.Que
 	} else if before, ok := strings.CutSuffix(dlq, deadSuffix); ok && origin == "" {
 		origin = before
 	}
-	if origin == "" && strings.HasPrefix(dlq, tablePrefix) {
+	if origin == "" && strings.HasPrefix(dlq, tableprefix.DeadLetter) {
 		return nil, usageErrorf("a dead-letter table can hold several queues; add -from QUEUE")
 	}
 	q, err := t.queue(ctx, cmp.Or(origin, action.UnknownOrigin))
@@ -193,7 +191,7 @@ func (t *sqlBackend) dead(ctx context.Context, dlq, from string) (deadletter.Que
 // recordsOrigin implements [server]. A row that was moved to another group may not record its old
 // one.
 func (t *sqlBackend) recordsOrigin(dlq string) bool {
-	return strings.HasPrefix(dlq, outboxPrefix) || t.table.Group != "" && strings.HasPrefix(dlq, tablePrefix)
+	return strings.HasPrefix(dlq, outboxPrefix) || t.table.Group != "" && strings.HasPrefix(dlq, tableprefix.DeadLetter)
 }
 
 // outbox returns the outbox in the standard table NAME or SCHEMA.NAME.

@@ -7,13 +7,11 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // This file collects what is known about the groups of a table. rule.go decides what they hold.
-
-// tablePrefix begins the name of a dead-letter queue that is a table, and not a group.
-const tablePrefix = "table:"
 
 // Consumer is a subscription of this process to a queue table.
 type Consumer struct {
@@ -61,7 +59,7 @@ func (d *Directory) groups(table sqlq.Browser) Groups {
 	consume := func(group, deadLetter string, movesRows bool) {
 		g.Consumed[group] = true
 		g.MovesRows = g.MovesRows || movesRows
-		if deadLetter == "" || deadLetter == group || strings.HasPrefix(deadLetter, tablePrefix) {
+		if deadLetter == "" || deadLetter == group || strings.HasPrefix(deadLetter, tableprefix.DeadLetter) {
 			return
 		}
 		if i, found := slices.BinarySearch(g.Owners[deadLetter], group); !found {
@@ -129,7 +127,7 @@ func groupNames(queues []sqlq.TableQueue) (names []string) {
 	for _, q := range queues {
 		names = append(names, q.Name, q.DeadLetter)
 	}
-	return slices.DeleteFunc(names, func(name string) bool { return name == "" || strings.HasPrefix(name, tablePrefix) })
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" || strings.HasPrefix(name, tableprefix.DeadLetter) })
 }
 
 // surveyGroups describes some groups. It reads their rows if what is recorded is not enough, and then omits

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -60,7 +61,7 @@ func (p *Plan) findErased(ctx context.Context) error {
 func (p *Plan) hasRenumberedRow() bool {
 	s := p.selection
 	_, err := strconv.ParseUint(s.ID, 10, 64)
-	isTable := s.Queue != nil && (strings.HasPrefix(s.DeadLetter, tablePrefix) || s.Queue.Table().Group == "")
+	isTable := s.Queue != nil && (strings.HasPrefix(s.DeadLetter, tableprefix.DeadLetter) || s.Queue.Table().Group == "")
 	return err == nil && isTable && slices.ContainsFunc(p.parts, func(one part) bool { return slices.Contains(one.IDs, s.ID) })
 }
 

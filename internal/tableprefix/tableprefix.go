@@ -17,6 +17,9 @@ const (
 	StoredSchedules = "stored_schedules"
 )
 
+// DeadLetter begins the name of a dead-letter queue that is a table, and not a group, as in "table:jobs_dead".
+const DeadLetter = "table:"
+
 // maxLength keeps the longest default name, jobs_batch_parts, within PostgreSQL's 63 bytes. The server
 // truncates longer names, so two tables could get the same one.
 const maxLength = 40

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/internal/typed"
 )
 
@@ -106,7 +107,7 @@ func (g *queueGate) describe() WorkerQueue {
 // covers returns the names under which a tool may find a queue table's rows and dead letters.
 func covers(p settle.Place, deadLetter string) (names []string) {
 	table, group, grouped := strings.Cut(p.Queue, "/")
-	dead, isTable := strings.CutPrefix(deadLetter, "table:")
+	dead, isTable := strings.CutPrefix(deadLetter, tableprefix.DeadLetter)
 	switch {
 	case dead == "" || p.Subscription != "":
 		dead = p.Queue

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -57,7 +58,7 @@ func (r *registration) encodedUse() (state string, ok bool) {
 		return "", false
 	}
 	use := action.Use{Queue: r.member.Queue, MovesRows: action.MovesRows(q.Table())}
-	if dead := sub.DeadLetter(); dead != q.Table().GroupValue+".dead" && !strings.HasPrefix(dead, "table:") {
+	if dead := sub.DeadLetter(); dead != q.Table().GroupValue+".dead" && !strings.HasPrefix(dead, tableprefix.DeadLetter) {
 		use.DeadLetter = dead
 	}
 	if use.DeadLetter == "" && !use.MovesRows {

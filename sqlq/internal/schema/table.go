@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -194,14 +195,11 @@ func KeyOf(t *Table, d Dialect) QueueKey {
 	return QueueKey{schema, name, t.GroupValue}
 }
 
-// tablePrefix marks a DeadLetter value that names a table, even if the queue has groups.
-const tablePrefix = "table:"
-
-func DeadName(letter string) string { return strings.TrimPrefix(letter, tablePrefix) }
+func DeadName(letter string) string { return strings.TrimPrefix(letter, tableprefix.DeadLetter) }
 
 // DeadTarget returns the group or table that a DeadLetter value names.
 func DeadTarget(t *Table, letter string) (name string, isTable bool) {
-	return DeadName(letter), t.Group == "" || strings.HasPrefix(letter, tablePrefix)
+	return DeadName(letter), t.Group == "" || strings.HasPrefix(letter, tableprefix.DeadLetter)
 }
 
 // DeadKey returns the key of the dead-letter queue that a DeadLetter value names.
