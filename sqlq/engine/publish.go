@@ -63,7 +63,11 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 		for i := 0; batch != nil && i < len(rows); i++ {
 			rows[i].Batch = batch.ID
 		}
-		if err := in.peek(ctx, tx, rows); err != nil {
+		if database.IsImpatient(tx) {
+			if q.failUncommitted(ctx, tx, in.layout, rows) {
+				return nil
+			}
+		} else if err := in.peek(ctx, tx, rows); err != nil {
 			q.forget()
 			return fmt.Errorf("%s: publishing: %w", q.name, database.TxAborted(err))
 		}

@@ -198,11 +198,27 @@ func (g guards) before(o *outgoing, ex Execer) *schema.Statement {
 	return g.probe
 }
 
+// failUncommitted fails all rows if [database.UncommittedKeys] finds a key, and reports whether it did.
+func (q *Queue) failUncommitted(ctx context.Context, tx Execer, l *schema.Layout, rows []outgoing) bool {
+	keys := make([]schema.StoredKey, len(rows))
+	for i := range rows {
+		switch o := &rows[i]; {
+		case o.Unique == nil:
+		case o.Unique.HoldFor > 0:
+			keys[i] = schema.StoredKey{Group: o.Unique.Group, Key: o.Unique.Key}
+		default:
+			keys[i] = schema.StoredKey{Group: o.Group, Key: o.Unique.Key}
+		}
+	}
+	errs := database.UncommittedKeys(ctx, q.db, tx, l, keys)
+	for i, err := range errs {
+		rows[i].fail(fmt.Errorf("%s: publishing: %w", q.name, err))
+	}
+	return errs != nil
+}
+
 // peek runs Peek for the rows that a caller's transaction is about to insert.
 func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
-	if database.IsImpatient(tx) {
-		return nil
-	}
 	var steps []Step
 	var same []*outgoing // a Peek without parameters has one answer for all rows
 	seen := make(map[[2]string]bool)

@@ -55,7 +55,11 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	}
 	if database.IsImpatient(tx) {
 		t.probe(all, true)
-	} else if err := b.pin(ctx, tx, t, all); err != nil {
+		err = b.uncommittedKeys(ctx, tx, t, all)
+	} else {
+		err = b.pin(ctx, tx, t, all)
+	}
+	if err != nil {
 		return err
 	}
 	wake := b.sideQueue.WakeOnCommit(ctx)

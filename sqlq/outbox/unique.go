@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -156,6 +157,27 @@ func (t *tables) probe(all []*pendingInsert, impatient bool) (keyed bool) {
 		keyed = true
 	}
 	return keyed
+}
+
+// uncommittedKeys returns the error of a publish if [database.UncommittedKeys] finds a key.
+func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert) error {
+	keys := make([]schema.StoredKey, len(all))
+	for i, a := range all {
+		keys[i].Key, _ = a.args["unique"].(string)
+		keys[i].Group = stateWaiting
+		if a.For > 0 {
+			keys[i].Group = schema.HoldGroup(stateWaiting)
+		}
+	}
+	errs := database.UncommittedKeys(ctx, b.db, tx, t.side, keys)
+	if errs == nil {
+		return nil
+	}
+	failed := &settle.PublishError{Total: len(all)}
+	for i, err := range errs {
+		failed.Failed = append(failed.Failed, settle.FailedMessage{Index: i, Err: fmt.Errorf("%s: %w", b.name, err)})
+	}
+	return failed
 }
 
 // pin makes a caller's transaction lock the unsent records with its messages' keys, so that they

@@ -3,6 +3,7 @@ package schedule
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -18,8 +19,8 @@ import (
 
 // This file enqueues the due jobs of a store. One transaction claims a batch of rows, publishes their jobs
 // and advances them. It does not wait for the application's transactions: a row whose unique key is locked
-// fails, like one whose job is rejected. A failed batch is repeated in parts, and a failed part row by row.
-// The rows at fault then record their error instead of publishing.
+// fails, like one whose job is rejected. Unless the error names the rows at fault, a failed batch is repeated
+// in parts, and a failed part row by row. The rows at fault then record their error instead of publishing.
 
 const (
 	storeBatchRows = 512
@@ -106,6 +107,8 @@ func (r *storeRound) enqueue(ctx context.Context, claim storeClaim, mode storeMo
 		return nil
 	case len(claim.names) == 0, ctx.Err() != nil:
 		return err
+	case mode != rowByRow && r.blame(b, err):
+		return r.enqueue(ctx, claim, mode)
 	case len(claim.names) > storePartRows:
 		return r.repeat(ctx, claim, err, storePartRows, batchPart)
 	case mode != rowByRow:
@@ -119,6 +122,30 @@ func (r *storeRound) enqueue(ctx context.Context, claim storeClaim, mode storeMo
 		return r.enqueue(ctx, claim, rowByRow)
 	}
 	return err
+}
+
+// blame adds the rows to r.causes whose jobs err names as uncommitted or rejected, and reports whether there are any.
+func (r *storeRound) blame(b *storeBatch, err error) bool {
+	var owners []string
+	for _, runs := range b.runs {
+		owners = append(owners, slices.Repeat([]string{runs.row.name}, len(runs.jobs))...)
+	}
+	known := len(r.causes)
+	if partial, ok := errors.AsType[*settle.PublishError](err); ok && partial.Total == len(owners) {
+		for i, cause := range settle.PublishErrors(partial, len(owners)) {
+			switch {
+			case errors.Is(cause, database.ErrKeyUncommitted):
+				r.causes[owners[i]] = blockedError(cause)
+			case settle.IsPermanent(cause):
+				r.causes[owners[i]] = cause
+			}
+		}
+	}
+	return len(r.causes) > known
+}
+
+func blockedError(cause error) error {
+	return fmt.Errorf("waiting for an open transaction that holds the unique key or a lock on the table: %w", cause)
 }
 
 // repeat repeats a claim that has failed with cause, in parts of a size.
@@ -191,6 +218,7 @@ func patience(mode storeMode, rows []*storedRow, claiming time.Duration) databas
 	case mode == wholeBatch:
 		p.Lock += 50 * time.Millisecond
 		p.Statement += 500 * time.Millisecond
+		p.Search = 2 * p.Statement
 	case len(rows) == 1:
 		p.Statement <<= min(max(rows[0].failures, 0), 10)
 	}
@@ -283,7 +311,7 @@ func (r *storeRound) publish(ctx context.Context, tx driver.Execer, b *storeBatc
 		b.skipped += skipped
 		return nil
 	case database.Blocked(r.db, err):
-		return fmt.Errorf("waiting for an open transaction that holds the unique key or a lock on the table: %w", err)
+		return blockedError(err)
 	case ctx.Err() != nil:
 		return fmt.Errorf("publishing timed out; look for a slow publish middleware or trigger: %w", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,8 +27,8 @@ import (
 
 var serverKinds = []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB}
 
-// lockFailure matches the errors with which the servers themselves end or decline a lock wait.
-var lockFailure = regexp.MustCompile(`SQLSTATE 55P03|Error 3572|Error 1205`)
+// lockFailure matches the errors of a lock wait that was declined, or that the server has ended.
+var lockFailure = regexp.MustCompile(`SQLSTATE 55P03|Error 3572|Error 1205|an uncommitted message`)
 
 // lockedStore is a store whose target is a queue or an outbox. Its schedules run only on request.
 type lockedStore struct {
@@ -133,6 +134,11 @@ func TestStoreServe_ContinuesWhileATransactionHoldsUniqueKeys(t *testing.T) {
 			found := p.get(s.Name)
 			assert.ErrorContains(t, found.Err, "an open transaction that holds the unique key")
 			assert.True(t, found.RunRequested)
+		}
+		if _, ok := p.db.(*mysql.DB); ok { // asking for the key's lock could extend it to the neighbouring keys
+			require.Eventually(t, func() bool {
+				return strings.Contains(p.get(held[0].Name).Err.Error(), "an uncommitted message")
+			}, sqltest.Deadline, 10*time.Millisecond)
 		}
 		require.NoError(t, tx.Rollback())
 		p.await(len(all))

@@ -24,6 +24,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file compares a store with a model, on the fake clock. Three processes serve the store and crash, while
@@ -170,6 +171,7 @@ type storeModel struct {
 	seen      int64           // the id of the last job
 	versions  int
 	rejecting atomic.Bool
+	held      atomic.Value // the name of the schedule whose unique key an open transaction holds
 	steps     []string
 }
 
@@ -234,9 +236,25 @@ func (m *storeModel) step() {
 	case n < 18:
 		m.rejecting.Store(!m.rejecting.Load())
 		m.note("rejecting: %t", m.rejecting.Load())
+	case n < 19:
+		m.holdKey()
 	default:
 		m.catchUp()
 	}
+}
+
+// holdKey lets the publishes of one schedule fail as for a locked key. A real lock wait would depend on real time.
+// The other schedules stay on time, and that one continues soon after the key is free.
+func (m *storeModel) holdKey() {
+	name := m.name()
+	m.note("hold the key of %q", name)
+	m.held.Store(name)
+	m.catchUp()
+	m.pass(pickOne(m, 0, 15*time.Second))
+	m.note("free the key")
+	m.held.Store("")
+	m.pass(lockedRetry)
+	m.catchUp()
 }
 
 func (m *storeModel) start(p *modelProcess) {
@@ -256,6 +274,9 @@ func (m *storeModel) start(p *modelProcess) {
 			msg.Headers["enqueued"] = formatTime(time.Now())
 			if m.rejecting.Load() && strings.Contains(string(msg.Body), rejectedBody) {
 				return errors.New("rejected by middleware")
+			}
+			if m.held.Load() == msg.Headers.Get(headerSchedule) {
+				return database.ErrKeyUncommitted
 			}
 		}
 		doom := p.doomed.Swap(0)
@@ -542,7 +563,7 @@ func (l *modelLink) compare(t *testing.T, stored Stored) {
 	l.failed = stored.Err != nil
 }
 
-// catchUp lets a healthy process run. No run may then be late, unless its own job was rejected.
+// catchUp lets a healthy process run. No run may then be late, unless its own job was rejected or its key is held.
 func (m *storeModel) catchUp() {
 	m.note("catch up")
 	p := pickOne(m, m.processes...)
@@ -552,7 +573,7 @@ func (m *storeModel) catchUp() {
 	m.pass(4 * time.Second)
 	problemNames(m.t, m.Store)
 	for name, s := range m.schedules {
-		if began.After(s.excused) {
+		if began.After(s.excused) && m.held.Load() != name {
 			require.False(m.t, slices.ContainsFunc(s.owed, began.Add(-s.offset).After), "%q still owes %v", name, s.owed)
 			require.Zero(m.t, s.requested, "%q still owes a requested run", name)
 		}

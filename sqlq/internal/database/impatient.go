@@ -18,6 +18,9 @@ type Patience struct {
 	// Statement limits each statement on other servers, where a publish detects a locked unique key without
 	// waiting, but not a locked gap. The transaction is lost if that time passes.
 	Statement time.Duration
+	// Search, if set, lets a publish call [UncommittedKeys], and limits the time of that. The search needs a
+	// second connection, which a small pool may not have.
+	Search time.Duration
 }
 
 // lockWaitLimiter is a dialect with a statement that limits the lock waits of the rest of a transaction.
@@ -31,7 +34,7 @@ const stepPatience = time.Millisecond
 // impatientTx is the result of [Impatient].
 type impatientTx struct {
 	driver.Tx
-	limit time.Duration // of a statement; zero if the server limits the waits
+	Patience // zero if the server limits the waits
 }
 
 // Impatient returns tx with limits on its waits, which may last until it ends. [Blocked] recognizes the error
@@ -44,7 +47,7 @@ func Impatient(ctx context.Context, db *Database, tx driver.Execer, p Patience) 
 	if d, ok := db.Dialect.(lockWaitLimiter); ok {
 		return impatientTx{Tx: ours}, tx.Batch(ctx, []driver.Step{d.LockTimeoutStep(p.Lock)})
 	}
-	return impatientTx{ours, p.Statement}, nil
+	return impatientTx{ours, p}, nil
 }
 
 // IsImpatient reports whether tx comes from [Impatient]. A publish in it runs the guards that keep it from
@@ -55,10 +58,10 @@ func IsImpatient(tx driver.Execer) bool {
 }
 
 func (t impatientTx) Batch(ctx context.Context, steps []driver.Step) error {
-	if t.limit == 0 {
+	if t.Statement == 0 {
 		return t.Tx.Batch(ctx, steps)
 	}
-	limited, cancel := context.WithTimeout(ctx, t.limit+time.Duration(len(steps))*stepPatience)
+	limited, cancel := context.WithTimeout(ctx, t.Statement+time.Duration(len(steps))*stepPatience)
 	defer cancel()
 	err := t.Tx.Batch(limited, steps)
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {

@@ -18,6 +18,9 @@ var ErrForeign = errors.New("row or a related row is locked by another session")
 // for a lock on a referencing row, or on a row that a trigger writes. Other rows may still succeed.
 var ErrWaited = errors.New("statement timed out waiting for a lock or a slow database")
 
+// ErrKeyUncommitted reports that a publish has not waited for the transaction that inserted its unique key.
+var ErrKeyUncommitted = errors.New("the unique key belongs to an uncommitted message")
+
 // ErrTxAborted reports that a transaction has ended, so no further row can be settled in it.
 var ErrTxAborted = errors.New("the transaction is aborted")
 
@@ -58,7 +61,7 @@ func Classify(d schema.Dialect, err error) Class {
 	if err == nil {
 		return Class{}
 	}
-	c := Class{Uncertain: driver.IsUnsure(err), Locked: d.Taken(err), dialect: d, err: err}
+	c := Class{Uncertain: driver.IsUnsure(err), Locked: d.Taken(err) || errors.Is(err, ErrKeyUncommitted), dialect: d, err: err}
 	c.Kind, c.Reason = d.Answer(err)
 	if errors.Is(err, ErrWaited) {
 		c.Kind = schema.Away
