@@ -3,6 +3,7 @@ package schedule
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/headers"
@@ -14,6 +15,9 @@ import (
 )
 
 // This file has the transaction that advances an entry's rows and publishes its messages.
+
+// entryPatience limits the waits of a poll's publish. The entry is retried, as after any failure.
+var entryPatience = database.Patience{Lock: 20 * time.Millisecond, Statement: defaultLockTimeout, Search: 100 * time.Millisecond}
 
 // publication is the result of that transaction.
 type publication struct {
@@ -102,6 +106,12 @@ func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs [
 			}
 		}
 		if len(msgs) > 0 {
+			if r.polling { // a few entries that wait would stop all others
+				var err error
+				if ex, err = database.Impatient(ctx, r.table.DB, ex, entryPatience); err != nil {
+					return err
+				}
+			}
 			report := &schema.PublishReport{Queue: queue}
 			if queue != "" {
 				report.Receipts = make([]sqlq.Receipt, len(msgs))

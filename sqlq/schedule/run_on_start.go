@@ -120,7 +120,7 @@ func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []c
 // mayRejectKey reports whether a publish that has failed with err may succeed without its unique key. An
 // error that looks temporary counts only after an earlier poll has failed too.
 func (r *runner) mayRejectKey(err error, failedPolls int) bool {
-	if err == nil || isOvertaken(err) || errors.Is(err, errJobCrashed) {
+	if err == nil || isOvertaken(err) || errors.Is(err, errJobCrashed) || database.Blocked(r.table.DB, err) {
 		return false
 	}
 	return settle.IsPermanent(err) || database.Classify(r.table.DB, err).Recurs() || failedPolls > 0

@@ -44,6 +44,7 @@ type runner struct {
 	goroutines sync.WaitGroup // the goroutines of running entries
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks
+	polling    bool           // it runs the entries, instead of one call such as RunNow
 	readiness
 
 	rivalCheck, insertCheck, seedCheck, recordCheck, lastRunCheck, claimCheck outage.Check
@@ -110,6 +111,7 @@ var backoff = settle.Backoff{Base: 2 * firstWait, Max: 5 * time.Second, Min: fir
 
 func (r *runner) run(ctx context.Context) error {
 	defer r.goroutines.Wait()
+	r.polling = true
 	began := time.Now()
 	started := false
 	var readOutage outage.Memory
