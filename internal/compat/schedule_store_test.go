@@ -59,6 +59,41 @@ func TestReleasedStore_ContinuesItsSchedules(t *testing.T) {
 	}
 }
 
+// See testdata/appwriter/linked.go.
+func TestReleasedStore_KeepsItsLastJobsAndBounds(t *testing.T) {
+	for _, kind := range kinds {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			store := &schedule.Store{DB: loadNamed(t, kind, "app-2afeb814", 23).db}
+			page, _, err := store.List(t.Context(), "", "", 0)
+			require.NoError(t, err)
+			var described []string
+			for _, s := range page {
+				described = append(described, fmt.Sprintf("%s: job %q in %q, manual %t, skipped %d %q, request skipped %t, blocked %t",
+					s.Name, s.LastJob.State, s.LastJob.Queue, s.LastJob.Manual, s.Skipped, s.SkipReason, !s.RunSkipped.IsZero(), s.Blocked))
+			}
+			require.Equal(t, []string{
+				`blocked: job "ready" in "reports", manual false, skipped 2 "duplicate", request skipped true, blocked true`,
+				`bounded: job "" in "", manual false, skipped 0 "", request skipped false, blocked false`,
+				`manual: job "ready" in "exports", manual true, skipped 0 "", request skipped false, blocked false`,
+				`missed: job "" in "", manual false, skipped 1 "missed", request skipped false, blocked false`,
+			}, described)
+			blocked, bounded, manual := page[0], page[1], page[2]
+			assert.Equal(t, 1980, blocked.Last.Year())
+			assert.Equal(t, blocked.LastJob.ID, blocked.KeyHolder)
+			assert.Equal(t, manual.Last, manual.LastRunOnce)
+			assert.Empty(t, manual.Queue)
+
+			require.NoError(t, store.Put(t.Context(), bounded))
+			again, err := store.Get(t.Context(), bounded.Name)
+			require.NoError(t, err)
+			assert.Equal(t, "exports 2126-01-02 09:00:00 2127-01-01 1h0m0s",
+				fmt.Sprint(again.Queue, " ", again.Start.Format(time.DateTime), " ", again.End.Format(time.DateOnly), " ", again.Spread))
+			assert.Equal(t, int64(4923019617500000), again.Next.UnixMicro(), "the offset of a name never changes")
+		})
+	}
+}
+
 func assertStoredJob(t *testing.T, s schedule.Stored, options ...job.Option) {
 	want, err := task.Message(s.Name, options...)
 	require.NoError(t, err)

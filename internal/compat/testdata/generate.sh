@@ -68,6 +68,7 @@ e234b5ce prefixed
 f1d89a7a control
 ccd46688 pauses
 c64febf6 stored
+2afeb814 linked
 EOF
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
