@@ -32,12 +32,16 @@ const (
 	dropStored      = "DROP TABLE IF EXISTS " + storedTable
 )
 
-var storedJob = job.Define[string]("report")
+var (
+	storedJob = job.Define[string]("report")
+	leapDays  = schedule.Cron("0 7 29 2 *", "Europe/Berlin")
+)
 
 func storedParts() (all []part) {
 	for _, d := range []database{postgresDatabase, mysqlDatabase, mariadbDatabase, sqliteDatabase} {
 		all = append(all, part{name: storedSet + "-" + d.name, set: storedSet, about: d.about, extras: []extra{
 			{"one process", d.withStore((*storedBench).measureLoad)},
+			{"spread", d.withStore((*storedBench).measureSpread)},
 			{"sync", d.withStore((*storedBench).measureSync)},
 		}})
 	}
@@ -139,7 +143,7 @@ func (b *storedBench) measureLoad(ctx context.Context, w *sheet, scale int) erro
 // first few, and with all.
 func (b *storedBench) idle(ctx context.Context, n int) (few, many time.Duration, err error) {
 	for i := range storedFew {
-		s := schedule.Stored{Name: fmt.Sprint("idle/", i), When: schedule.Cron("0 7 29 2 *", "Europe/Berlin"), Job: storedJob.Template(string(payload))}
+		s := schedule.Stored{Name: fmt.Sprint("idle/", i), When: leapDays, Job: storedJob.Template(string(payload))}
 		if err := b.store.Put(ctx, s); err != nil {
 			return 0, 0, err
 		}
@@ -218,7 +222,7 @@ func (b *storedBench) enqueueMany(ctx context.Context, n int) error {
 
 // burst makes all schedules due, and times their enqueue.
 func (b *storedBench) burst(ctx context.Context, n int) (storedLoad, error) {
-	due := time.Now().Add(-time.Second).Truncate(time.Second).UTC()
+	due := leapDays.Next(time.Now().AddDate(-4, 0, 0)).UTC() // a worker would correct a time that is no instant
 	err := b.exec(ctx, fmt.Sprintf("UPDATE %s SET next_instants = '%s', due_at = %d", storedTable, due.Format(time.RFC3339), due.UnixMicro()))
 	if err != nil {
 		return storedLoad{}, err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -19,7 +20,7 @@ const (
 	maxSetRows  = 128       // rows of one INSERT
 	maxSetBytes = 256 << 10 // of their long values, so that the text fits into a packet of MySQL
 	// maxSetRowsOneWriter is lower, because drivers of SQLite take quadratic time to bind parameters.
-	maxSetRowsOneWriter = 4
+	maxSetRowsOneWriter = 8
 )
 
 var (
@@ -49,40 +50,63 @@ func (t *storeTable) scanPrefix(ctx context.Context, ex driver.Execer, prefix st
 	return err
 }
 
-// insertMissing inserts the rows whose names are free. It returns rows that include all the others.
-func (t *storeTable) insertMissing(ctx context.Context, tx driver.Execer, rows []*storedRow) ([]*storedRow, error) {
-	return t.insert(ctx, tx, rows, func(insert string) string { return t.DB.Dialect.InsertNew(insert, nameColumn.name) })
+// rowSet has rows to write, and the columns in which any of them has changed.
+type rowSet struct {
+	rows    []*storedRow
+	changed []storeColumn
 }
 
-// replace writes locked rows that have changed.
-func (t *storeTable) replace(ctx context.Context, tx driver.Execer, rows []*storedRow) error {
-	clause, assignment := " ON CONFLICT (schedule_name) DO UPDATE SET ", "%[1]s = excluded.%[1]s"
+// add adds a row whose previous version is old.
+func (s *rowSet) add(old, r *storedRow) {
+	s.rows = append(s.rows, r)
+	for _, c := range storeColumns {
+		if !reflect.ValueOf(c.field(r)).Elem().Equal(reflect.ValueOf(c.field(old)).Elem()) && !s.hasChanged(c) {
+			s.changed = append(s.changed, c)
+		}
+	}
+}
+
+func (s *rowSet) hasChanged(c storeColumn) bool {
+	return slices.ContainsFunc(s.changed, func(other storeColumn) bool { return other.name == c.name })
+}
+
+// insertMissing inserts the rows whose names are free. It returns rows that include all the others.
+func (t *storeTable) insertMissing(ctx context.Context, tx driver.Execer, set rowSet) ([]*storedRow, error) {
+	return t.insert(ctx, tx, set, func(insert string) string { return t.DB.Dialect.InsertNew(insert, nameColumn.name) })
+}
+
+// replace writes the changes of locked rows.
+func (t *storeTable) replace(ctx context.Context, tx driver.Execer, set rowSet) error {
+	clause, form := " ON CONFLICT (schedule_name) DO UPDATE SET ", "%[1]s = excluded.%[1]s"
 	if t.isMySQL() {
-		clause, assignment = " ON DUPLICATE KEY UPDATE ", "%[1]s = VALUES(%[1]s)"
+		clause, form = " ON DUPLICATE KEY UPDATE ", "%[1]s = VALUES(%[1]s)"
 	}
-	var set []string
-	for _, c := range storeColumns[1:] {
-		set = append(set, fmt.Sprintf(assignment, c.name))
+	var assignments []string
+	for _, c := range set.changed {
+		assignments = append(assignments, fmt.Sprintf(form, c.name))
 	}
-	unwritten, err := t.insert(ctx, tx, rows, func(insert string) string { return insert + clause + strings.Join(set, ", ") })
+	unwritten, err := t.insert(ctx, tx, set, func(insert string) string { return insert + clause + strings.Join(assignments, ", ") })
 	if len(unwritten) > 0 {
 		return errStoreSuppressed
 	}
 	return err
 }
 
-// insert writes rows with multi-row INSERT statements, to which finish adds the handling of conflicts. It
+// insert writes a set with multi-row INSERT statements, to which finish adds the handling of conflicts. It
 // returns the rows of the statements that have skipped any.
-func (t *storeTable) insert(ctx context.Context, tx driver.Execer, rows []*storedRow, finish func(string) string) (incomplete []*storedRow, err error) {
+func (t *storeTable) insert(ctx context.Context, tx driver.Execer, set rowSet, finish func(string) string) (incomplete []*storedRow, err error) {
+	columns := slices.DeleteFunc(slices.Clone(storeColumns), func(c storeColumn) bool {
+		return !set.hasChanged(c) && !slices.Contains(firstStoreColumns, c.name) // only the later columns have defaults
+	})
 	texts := make(map[int]string) // by the number of rows
-	for len(rows) > 0 {
+	for rows := set.rows; len(rows) > 0; {
 		n := t.setSize(rows)
 		if texts[n] == "" {
-			texts[n] = finish(t.insertText(n))
+			texts[n] = finish(t.insertText(columns, n))
 		}
-		args := make([]any, 0, n*len(storeColumns))
+		args := make([]any, 0, n*len(columns))
 		for _, r := range rows[:n] {
-			for _, c := range storeColumns {
+			for _, c := range columns {
 				args = append(args, t.value(c, r))
 			}
 		}
@@ -113,14 +137,14 @@ func (t *storeTable) setSize(rows []*storedRow) int {
 }
 
 // insertText returns an INSERT of n rows.
-func (t *storeTable) insertText(n int) string {
+func (t *storeTable) insertText(columns []storeColumn, n int) string {
 	lists := make([]string, n)
-	params := make([]string, len(storeColumns))
+	params := slices.Repeat([]string{"?"}, len(columns)) // SQLite's driver is slower with numbers
 	for i := range lists {
-		for j := range params {
+		for j := 0; j < len(params) && t.isPostgres(); j++ {
 			params[j] = t.DB.Dialect.Placeholder(i*len(params) + j + 1)
 		}
 		lists[i] = "(" + strings.Join(params, ", ") + ")"
 	}
-	return fmt.Sprintf("INSERT INTO %s (%s) VALUES %s", t.Ref(), columnNames(storeColumns), strings.Join(lists, ", "))
+	return fmt.Sprintf("INSERT INTO %s (%s) VALUES %s", t.Ref(), columnNames(columns), strings.Join(lists, ", "))
 }

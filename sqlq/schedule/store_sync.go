@@ -134,7 +134,7 @@ func (l *syncList) store(ctx context.Context, t *storeTable, tx driver.Execer) e
 
 // syncChanges are the writes of a sync, each sorted by name.
 type syncChanges struct {
-	created, updated      []*storedRow
+	created, updated      rowSet
 	deleted, placeholders []string
 	invalid               error // the first that the rule of a put has returned
 }
@@ -155,11 +155,13 @@ func (l *syncList) lockChanges(ctx context.Context, t *storeTable, tx driver.Exe
 		return c, err
 	}
 	var now time.Time
-	put := func(r *storedRow) *storedRow {
+	var old storedRow
+	put := func(r *storedRow, set *rowSet) {
+		old = *r
 		if err := l.puts[r.name].apply(r, now); err != nil && c.invalid == nil {
 			c.invalid = fmt.Errorf("schedule %q: %w", r.name, err)
 		}
-		return r
+		set.add(&old, r)
 	}
 	for names := range slices.Chunk(differing, maxNamed) {
 		rows, clock, err := t.lockAll(ctx, tx, names)
@@ -175,7 +177,7 @@ func (l *syncList) lockChanges(ctx context.Context, t *storeTable, tx driver.Exe
 			if l.puts[r.name] == nil {
 				c.deleted = append(c.deleted, r.name)
 			} else if !l.has(r) {
-				c.updated = append(c.updated, put(r))
+				put(r, &c.updated)
 			}
 		}
 	}
@@ -183,7 +185,7 @@ func (l *syncList) lockChanges(ctx context.Context, t *storeTable, tx driver.Exe
 		return c, errStoreSuppressed
 	}
 	for _, name := range slices.Sorted(maps.Keys(missing)) {
-		c.created = append(c.created, put(&storedRow{name: name}))
+		put(&storedRow{name: name}, &c.created)
 	}
 	return c, nil
 }
