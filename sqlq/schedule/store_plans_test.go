@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"testing"
@@ -51,6 +52,11 @@ func TestStoreIn_FindsNamesByThePrimaryKeyOfASmallTable(t *testing.T) {
 		require.NoError(t, err)
 		for _, name := range numberedNames("a/", 0, 10) { // a plan is kept after five executions
 			require.NoError(t, in.Put(ctx, hourlyList("x", name)[0]))
+			require.NoError(t, in.write(ctx, "working", func(ctx context.Context, table *storeTable, tx driver.Execer) error {
+				rows, _, err := table.claim(ctx, tx, storeClaim{due: time.Now().Add(24 * time.Hour), names: []string{name}}, storeBatchRows)
+				require.Len(t, rows, 1)
+				return cmp.Or(err, table.saveStates(ctx, tx, rows))
+			}))
 			require.NoError(t, in.Pause(ctx, name))
 			_, err := in.Get(ctx, name)
 			require.NoError(t, err)

@@ -17,7 +17,7 @@ import (
 
 const (
 	maxNamed    = 512       // names in one statement
-	maxSetRows  = 128       // rows of one INSERT
+	maxSetRows  = 512       // rows of one INSERT
 	maxSetBytes = 256 << 10 // of their long values, so that the text fits into a packet of MySQL
 	// maxSetRowsOneWriter is lower, because drivers of SQLite take quadratic time to bind parameters.
 	maxSetRowsOneWriter = 8
@@ -131,7 +131,8 @@ func (t *storeTable) setSize(rows []*storedRow) int {
 	}
 	var n, size int
 	for ; n < min(len(rows), most) && size < maxSetBytes; n++ {
-		size += len(rows[n].body) + len(rows[n].options) + len(rows[n].upcoming) + len(rows[n].times.expression)
+		r := rows[n]
+		size += len(r.name) + len(r.times.expression) + len(r.queue) + len(r.body) + len(r.options) + len(r.upcoming) + len(r.lastError)
 	}
 	return 1 << (bits.Len(uint(n)) - 1)
 }

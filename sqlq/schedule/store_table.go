@@ -90,15 +90,15 @@ func (t *storeTable) named(names []string, args schema.Args) string {
 	return "schedule_name IN (" + strings.Join(params, ", ") + ")"
 }
 
-// byName returns the FROM, WHERE and ORDER BY of a query for the rows with these names.
+// byName returns the FROM, WHERE and ORDER BY of a query for the rows with these names that meet the conditions.
 //
 // If PostgreSQL considers the table empty, it would rather scan all of the other index, which also has the
 // name. The order prevents that. A list has two items at least, or the order would be dropped as trivial.
-func (t *storeTable) byName(names []string, args schema.Args) string {
+func (t *storeTable) byName(names []string, args schema.Args, conditions ...string) string {
 	if len(names) == 1 && t.isPostgres() {
 		names = slices.Repeat(names, 2)
 	}
-	return t.through("PRIMARY") + " WHERE " + t.named(names, args) + " ORDER BY schedule_name"
+	return t.through("PRIMARY") + " WHERE " + strings.Join(append(conditions, t.named(names, args)), " AND ") + " ORDER BY schedule_name"
 }
 
 // locked is like named for an UPDATE or DELETE of rows that the transaction has locked. Those statements have
@@ -240,14 +240,15 @@ type storeClaim struct {
 	names   []string  // if set, only these rows
 }
 
-// claim locks up to limit due rows, oldest first. It skips locked rows.
+// claim locks up to limit due rows, oldest first unless they are named. It skips locked rows.
 func (t *storeTable) claim(ctx context.Context, tx driver.Execer, c storeClaim, limit int) ([]*storedRow, time.Time, error) {
 	args := schema.Args{"failing": bit(c.failing), "from": c.from.UnixMicro(), "due": c.due.UnixMicro()}
-	from := t.through("due") + " WHERE"
+	const isDue = "failing = :failing AND due_at BETWEEN :from AND :due"
+	from := t.through("due") + " WHERE " + isDue + " ORDER BY due_at"
 	if c.names != nil {
-		from = t.through("PRIMARY") + " WHERE " + t.named(c.names, args) + " AND"
+		from = t.byName(c.names, args, isDue)
 	}
-	from = t.DB.Dialect.First(from+" failing = :failing AND due_at BETWEEN :from AND :due ORDER BY due_at", limit)
+	from = t.DB.Dialect.First(from, limit)
 	if !t.DB.OneWriter {
 		from += " FOR UPDATE SKIP LOCKED"
 	}
