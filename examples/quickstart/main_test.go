@@ -140,8 +140,9 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 	for query, want := range map[string]string{
 		"?view=limits": `2 of 2 running`, "?view=schedules": `sales report`, "?view=outbox": `Scheduled</dt><dd>[1-9]`, "?view=services": `(?s)open.*open`,
 		"?view=workers": `(?s)No live worker.*live.*payment\.charge`, "?": `(?s)Needs attention.*jobs/exports.*jobs/newsletters`,
-		"?view=history&queue=jobs/shop": `Backlog in the last hour`,
-		"":                              `(?s)class="stalled"><span><strong>jobs/images.*class="failing-jobs"><span><strong>jobs/billing.*certificate has expired`,
+		"?view=schedules&store=stored_schedules&state=problems": `(?s)digest/initech.*invalid recipient.*1 of 1 schedule`,
+		"?view=history&queue=jobs/shop":                         `Backlog in the last hour`,
+		"":                                                      `(?s)class="stalled"><span><strong>jobs/images.*class="failing-jobs"><span><strong>jobs/billing.*certificate has expired`,
 	} {
 		assert.Eventually(t, func() bool {
 			return regexp.MustCompile(want).MatchString(view(http.Get(address + query)))

@@ -32,6 +32,7 @@ type shop struct {
 	search     *sqlite.Queue
 	billing    *sqlite.Queue
 	outbox     *outbox.Box
+	store      *schedule.Store
 	stopped    *schedule.Scheduler // see startProblems
 	background sync.WaitGroup
 	stop       context.CancelFunc // ends the background goroutines
@@ -66,6 +67,7 @@ func startShop(ctx context.Context, problems bool, logger *slog.Logger, audit io
 	s.app.Schedule("nightly report", schedule.Cron("0 3 * * *", "UTC"), s.jobs, buildReport.Periodic(salesReport, job.Key("globex")))
 	s.app.Schedule("index update", schedule.Every(time.Second), s.search, indexProduct.Periodic(nil))
 	s.app.Schedule("invoice", schedule.Every(2*time.Second), s.billing, sendInvoice.Periodic(nil))
+	s.store = s.app.ScheduleStore(s.jobs)
 	s.app.Runtime.Add(&outbox.Relay{Box: s.outbox, Publisher: s.jobs, Done: outbox.OnConfirm})
 
 	if err = s.fill(ctx); err == nil && problems {
@@ -77,7 +79,7 @@ func startShop(ctx context.Context, problems bool, logger *slog.Logger, audit io
 	return s, nil
 }
 
-// fill creates the tables, a limit of two reports at a time, and the sample batches and jobs.
+// fill creates the tables, a limit of two reports at a time, and the sample batches, jobs and stored schedules.
 func (s *shop) fill(ctx context.Context) error {
 	err := s.app.Migrate(ctx, s.outbox.Migrations())
 	if err != nil {
@@ -90,7 +92,19 @@ func (s *shop) fill(ctx context.Context) error {
 	if _, err := issueRefund.EnqueueMany(ctx, s.billing, make([]struct{}, 12)); err != nil {
 		return err
 	}
-	return errors.Join(s.addBatches(ctx), s.addJobs(ctx))
+	return errors.Join(s.addBatches(ctx), s.addJobs(ctx), s.addSchedules(ctx))
+}
+
+// addSchedules stores a digest for each customer. One is paused, and one has an address that makes its
+// jobs dead letters.
+func (s *shop) addSchedules(ctx context.Context) (err error) {
+	for customer, to := range map[string]string{"acme": "news@acme.example", "globex": "news@globex.example", "initech": "initech.example"} {
+		err = errors.Join(err, s.store.Put(ctx, schedule.Stored{
+			Name: "digest/" + customer, When: schedule.Every(10 * time.Second), Spread: 10 * time.Second, Paused: customer == "globex",
+			Job: sendEmail.Template(email{To: to, Template: "digest"}),
+		}))
+	}
+	return err
 }
 
 // addBatches adds a batch that finishes within seconds, and one that takes a few minutes.
