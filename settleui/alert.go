@@ -8,6 +8,7 @@ import (
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 // This file links each attention item to the page that helps.
@@ -80,10 +81,13 @@ func (h *handler) serviceLink(name string) pageLink {
 		if name == scheduler.Name() {
 			return h.sectionLink("Schedules", address{View: "schedules"})
 		}
+		if name == symptom.EntriesName(scheduler.Name()) {
+			return pageLink{"Schedules", scheduleQuery{State: scheduleProblem}.String()}
+		}
 	}
 	for _, store := range h.stores() {
 		if name == store.Name() {
-			return pageLink{"Stored schedules", storedQuery{Store: store.key}.String()}
+			return pageLink{"Stored schedules", storedQuery{Store: store.key}.showing(schedule.OnlyProblems)}
 		}
 	}
 	for _, service := range h.services() {

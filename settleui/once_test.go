@@ -161,13 +161,13 @@ func TestStoredSchedules_TakeEachConfirmationOnce(t *testing.T) {
 		page := d.standalone(o).open("?view=schedules")
 		otherTab := page.visitor.open(page.address)
 
-		assert.Contains(t, page.submit().text(), "will enqueue one extra job")
+		assert.Contains(t, page.submit().text(), "A run of “report” was requested")
 		d.await(sqlq.JobReady, 1)
 		assert.Contains(t, page.on(d.standalone(o)).submit().text(), "already been submitted")
 		time.Sleep(time.Minute)
 		assert.Equal(t, 1, d.count(sqlq.JobReady))
 
-		assert.Contains(t, page.submit("do", "delete").text(), "The schedule was deleted")
+		assert.Contains(t, page.submit("do", "delete").text(), "The schedule “report” was deleted")
 		second := otherTab.submit("do", "delete")
 		assert.Equal(t, http.StatusGone, second.code)
 		assert.Contains(t, second.text(), "Already done The schedule “report” had already been deleted")

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/internal/triage/stored"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -22,7 +23,7 @@ var files embed.FS
 
 var views = template.Must(template.New("").Funcs(template.FuncMap{
 	"number": number, "span": span, "ago": ago, "many": many, "since": time.Since, "relative": relative, "stamp": stamp,
-	"total": total, "optional": optional, "attempts": attempts, "title": title,
+	"total": total, "optional": optional, "attempts": attempts, "title": title, "skips": stored.SkipText,
 	"add":     func(a, b int) int { return a + b },
 	"version": func() string { return version },
 }).ParseFS(files, "page/*.html"))

@@ -60,15 +60,17 @@ func (s scheduleQuery) parse() (order scheduleOrder, page int, err error) {
 const (
 	scheduleOverdue = "overdue" // also the state of an entry that has never been started
 	schedulePaused  = "paused"
+	scheduleProblem = "problems" // what [schedule.Scheduler.Problems] counts
 )
 
 // scheduleStates are the tabs of the list. The first has every entry.
-var scheduleStates = []string{"", scheduleOverdue, runFailed, schedulePaused, runSkipped, runUnfinished, runSucceeded}
+var scheduleStates = []string{"", scheduleOverdue, scheduleProblem, runFailed, schedulePaused, runSkipped, runUnfinished, runSucceeded}
 
 // listedSchedule is an entry with the outcomes of its runs.
 type listedSchedule struct {
 	scheduleRow
 	Queue, QueueAddress string
+	JobsAddress         string        // of the search for its jobs
 	Runs                []scheduleRun // newest first; only the decidingRuns, unless the entry is on the page
 }
 
@@ -90,6 +92,8 @@ func (s *listedSchedule) is(state string) bool {
 	switch state {
 	case scheduleOverdue:
 		return s.Overdue || s.Unstarted
+	case scheduleProblem:
+		return s.NeedsAttention()
 	case schedulePaused:
 		return s.Paused
 	case runFailed:
@@ -100,7 +104,7 @@ func (s *listedSchedule) is(state string) bool {
 
 // urgency is lowest for the entries that most need attention.
 func (s *listedSchedule) urgency() int {
-	return slices.IndexFunc([]string{scheduleOverdue, runFailed, schedulePaused, runSkipped, ""}, s.is)
+	return slices.IndexFunc([]string{scheduleOverdue, runFailed, scheduleProblem, schedulePaused, runSkipped, ""}, s.is)
 }
 
 // latest returns the time of the last run, whatever its trigger.
@@ -164,6 +168,10 @@ func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at addre
 	queues := h.scheduleQueues()
 	var rows []scheduleRow
 	rows, view.Errs = h.schedules(r.Context(), queues.tables)
+	if len(rows)+len(view.Errs) == 0 && view.At == (scheduleQuery{}) && len(h.stores()) > 0 {
+		h.showStored(w, r, at)
+		return
+	}
 	var listed []*listedSchedule
 	text := strings.ToLower(view.At.Text)
 	for _, row := range rows {
@@ -202,7 +210,7 @@ func (v *schedulesPage) countStates(listed []*listedSchedule) {
 				tab.Count++
 			}
 		}
-		tab.Bad = tab.Count > 0 && (state == scheduleOverdue || state == runFailed)
+		tab.Bad = tab.Count > 0 && (state == scheduleOverdue || state == scheduleProblem || state == runFailed)
 		if tab.Count > 0 || tab.Current || state == "" {
 			v.Tabs = append(v.Tabs, tab)
 		}

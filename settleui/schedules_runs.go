@@ -108,6 +108,16 @@ func (x *scheduleQueues) find(jobs sqlq.Browser, group string) (queue, bool) {
 	return queue{}, false
 }
 
+// named returns a queue of the table with the given name, or nil if the UI shows none.
+func (x *scheduleQueues) named(db *engine.Database, schema, table string) sqlq.Browser {
+	for _, jobs := range x.tables {
+		if key := keyOfGroup(jobs, ""); key.db == db && key.table == table && (schema == key.schema || schema == jobs.Table().Schema) {
+			return jobs
+		}
+	}
+	return nil
+}
+
 // runLookup reads the jobs of the entries that share a table and a dead-letter table.
 type runLookup struct {
 	reader stateReader
@@ -247,6 +257,9 @@ func (x *scheduleQueues) homeOf(jobs sqlq.Browser, j *sqlq.Job) string {
 	return j.Group
 }
 
+// serviceSuffix is what a schedule table adds to the name of an entry that two services have. Its jobs lack it.
+var serviceSuffix = regexp.MustCompile(`@[0-9a-f]{10}$`)
+
 // link sets the addresses of an entry's queue and jobs, where the UI has pages for them.
 func (x *scheduleQueues) link(s *listedSchedule) {
 	jobs := s.history.Jobs
@@ -272,5 +285,10 @@ func (x *scheduleQueues) link(s *listedSchedule) {
 	if q, ok := x.find(jobs, group); ok {
 		s.Queue = q.Label
 		s.QueueAddress = q.listOf(sqlq.JobReady)
+		name := s.Name
+		if !s.Defined {
+			name = serviceSuffix.ReplaceAllString(name, "")
+		}
+		s.JobsAddress = address{View: "search", Queue: q.Label, Schedule: name}.String()
 	}
 }

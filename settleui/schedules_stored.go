@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/triage/stored"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
@@ -72,7 +73,7 @@ func (h *handler) findStore(r *http.Request) (shownStore, error) {
 // scheduleLists links to the entries and to each store. current is the key of a store, or empty for the entries.
 func (h *handler) scheduleLists(current string) (lists []section) {
 	if len(h.options.Schedulers) > 0 {
-		lists = append(lists, section{"Defined in code", scheduleQuery{}.String(), current == ""})
+		lists = append(lists, section{"Defined in code", scheduleQuery{Page: "1"}.String(), current == ""})
 	}
 	stores := h.stores()
 	for _, s := range stores {
@@ -87,19 +88,21 @@ func (h *handler) scheduleLists(current string) (lists []section) {
 
 // storedQuery is the address of a page of stored schedules.
 type storedQuery struct {
-	Store  string // a shownStore's key
-	Prefix string
-	After  string // the last name of the previous page
+	Store string // a shownStore's key
+	schedule.StoredQuery
 }
 
 func readStoredQuery(r *http.Request, store shownStore) storedQuery {
-	return storedQuery{store.key, r.URL.Query().Get("prefix"), r.URL.Query().Get("after")}
+	q := r.URL.Query()
+	return storedQuery{store.key, schedule.StoredQuery{
+		Prefix: q.Get("prefix"), Only: schedule.StoredFilter(q.Get("state")), After: q.Get("after"), Before: q.Get("before"), Limit: schedulesPerPage,
+	}}
 }
 
 // String returns the query of the page's URL.
 func (s storedQuery) String() string {
 	q := url.Values{"view": {"schedules"}}
-	for name, value := range map[string]string{"store": s.Store, "prefix": s.Prefix, "after": s.After} {
+	for name, value := range map[string]string{"store": s.Store, "prefix": s.Prefix, "state": string(s.Only), "after": s.After, "before": s.Before} {
 		if value != "" {
 			q.Set(name, value)
 		}
@@ -107,22 +110,44 @@ func (s storedQuery) String() string {
 	return "?" + q.Encode()
 }
 
+// showing returns the first page of the schedules in one of storedStates.
+func (s storedQuery) showing(only schedule.StoredFilter) string {
+	return storedQuery{s.Store, schedule.StoredQuery{Prefix: s.Prefix, Only: only}}.String()
+}
+
+// paged returns another page of the same list, or "" without a position.
+func (s storedQuery) paged(after, before string) string {
+	if after+before == "" {
+		return ""
+	}
+	s.After = after
+	s.Before = before
+	return s.String()
+}
+
+// storedStates are the tabs of the list.
+var storedStates = []schedule.StoredFilter{"", schedule.OnlyProblems, schedule.OnlyPaused}
+
 // storedRow is a stored schedule, without what the request may not see.
 type storedRow struct {
 	schedule.Stored
-	Type, Arguments, Failure, QueueAddress string
-	Ticket                                 ticket
+	Type, Arguments, Failure, Cause string
+	Job                             scheduleRun // the last one
+	QueueAddress, JobsAddress       string
+	HolderAddress                   string
+	Ticket                          ticket
 }
 
 // storedPage is the view of one page of stored schedules.
 type storedPage struct {
 	frame
-	At          storedQuery
-	Lists       []section
-	Report      string // the result of the last change
-	Err         error
-	Rows        []storedRow
-	First, Next string
+	At                    storedQuery
+	Lists, Tabs           []section
+	Report                string // the result of the last change
+	Err                   error
+	Rows                  []storedRow
+	Total                 int
+	First, Previous, Next string
 }
 
 func (h *handler) showStored(w http.ResponseWriter, r *http.Request, at address) {
@@ -131,30 +156,44 @@ func (h *handler) showStored(w http.ResponseWriter, r *http.Request, at address)
 		h.fail(w, r, err)
 		return
 	}
-	view := storedPage{
-		frame: h.frame("Schedules", r), At: readStoredQuery(r, store), Lists: h.scheduleLists(store.key), Report: storedChanges[at.Result].report,
+	view := storedPage{frame: h.frame("Schedules", r), At: readStoredQuery(r, store), Lists: h.scheduleLists(store.key)}
+	if !slices.Contains(storedStates, view.At.Only) {
+		h.fail(w, r, inputError{fmt.Errorf("unknown state %q; use one of %q", cut(at.State, excerptSize), storedStates[1:])})
+		return
+	}
+	for _, only := range storedStates {
+		view.Tabs = append(view.Tabs, section{title(cmp.Or(string(only), "all")), view.At.showing(only), only == view.At.Only})
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	page, next, err := store.List(ctx, view.At.Prefix, view.At.After, schedulesPerPage)
+	view.Report = storedReport(ctx, store, at.Result, r.URL.Query().Get("entry"))
+	page, err := store.Browse(ctx, view.At.StoredQuery)
 	view.Err = err
 	queues := h.scheduleQueues()
-	for _, s := range page {
+	for _, s := range page.Schedules {
 		row := h.describeStored(s)
-		if table, ok := store.To.(sqlq.Browser); ok {
-			if q, shown := queues.find(table, s.Queue); shown {
-				row.QueueAddress = q.listOf(sqlq.JobReady)
-			}
-		}
+		queues.linkStored(store.Store, &row)
 		view.Rows = append(view.Rows, row)
 	}
-	if view.At.After != "" {
-		view.First = storedQuery{store.key, view.At.Prefix, ""}.String()
+	view.Total = page.Total
+	if view.At.After+view.At.Before != "" {
+		view.First = view.At.showing(view.At.Only)
 	}
-	if next != "" {
-		view.Next = storedQuery{store.key, view.At.Prefix, next}.String()
-	}
+	view.Previous = view.At.paged("", page.Previous)
+	view.Next = view.At.paged(page.Next, "")
 	h.render(w, statusOf(err), "stored", view)
+}
+
+// storedReport describes the result of a change. Anyone can write a link, so the name must fit the store.
+func storedReport(ctx context.Context, store shownStore, do, name string) string {
+	change, known := storedChanges[do]
+	if !known || name == "" {
+		return ""
+	}
+	if _, err := store.Get(ctx, name); errors.Is(err, schedule.ErrNoEntry) != (do == "delete") {
+		return ""
+	}
+	return fmt.Sprintf(change.report, cut(name, excerptSize))
 }
 
 func (h *handler) describeStored(s schedule.Stored) storedRow {
@@ -166,18 +205,56 @@ func (h *handler) describeStored(s schedule.Stored) storedRow {
 	if err := cmp.Or(s.Err, unreadable); err != nil {
 		row.Failure = h.sees.cause(cut(err.Error(), evidenceSize))
 	}
+	last := s.LastJob
+	row.Job.Outcome = stored.JobState(last)
+	if last.State != "" {
+		row.Job.Outcome, row.Job.Class = runOutcome(&sqlq.Job{Status: last.State, Info: sqlq.Info{Final: last.Final, Attempts: last.Attempts, Cause: last.Cause}})
+	}
+	if last.Err != nil {
+		row.Cause = h.sees.cause(cut(last.Err.Error(), excerptSize))
+	} else if row.Job.Class == runFailed {
+		row.Cause = h.sees.cause(cut(last.Cause, excerptSize))
+	}
 	return row
 }
 
-// storedChanges has the actions on a stored schedule by their form value.
+// linkStored sets the addresses of a stored schedule's queue and jobs, where the UI has pages for them.
+func (x *scheduleQueues) linkStored(store *schedule.Store, row *storedRow) {
+	last := row.LastJob
+	if len(x.tables) > 0 {
+		row.JobsAddress = address{View: "search", Stored: row.Name}.String()
+	}
+	table, _ := store.To.(sqlq.Browser)
+	if last.Table != "" {
+		table = x.named(store.DB.Database(), last.TableSchema, last.Table)
+	}
+	if table == nil {
+		return
+	}
+	if home, shown := x.find(table, last.Queue); shown && last.ID != "" && !last.Gone {
+		row.Job.Address = address{Source: home.Key, Job: last.ID}.String()
+	}
+	if q, shown := x.find(table, row.Destination); shown {
+		if row.KeyHolder != "" {
+			row.HolderAddress = address{Source: q.Key, Job: row.KeyHolder}.String()
+		}
+		row.QueueAddress = q.listOf(sqlq.JobReady)
+		row.JobsAddress = address{View: "search", Queue: q.Label, Stored: row.Name}.String()
+	}
+}
+
+// storedChanges has the actions on a stored schedule by their form value. A report has %s for the name.
 var storedChanges = map[string]struct {
 	logged, report string
 	apply          func(*schedule.Store, context.Context, string) error
 }{
-	"pause":  {"stored schedule paused from web UI", "The schedule was paused.", (*schedule.Store).Pause},
-	"resume": {"stored schedule resumed from web UI", "The schedule was resumed.", (*schedule.Store).Resume},
-	"run":    {"stored schedule run from web UI", "A worker will enqueue one extra job. The next run is unchanged.", (*schedule.Store).RunNow},
-	"delete": {"stored schedule deleted from web UI", "The schedule was deleted.", (*schedule.Store).Delete},
+	"pause":  {"stored schedule paused from web UI", "The schedule “%s” was paused.", (*schedule.Store).Pause},
+	"resume": {"stored schedule resumed from web UI", "The schedule “%s” was resumed.", (*schedule.Store).Resume},
+	"delete": {"stored schedule deleted from web UI", "The schedule “%s” was deleted.", (*schedule.Store).Delete},
+	"run": {
+		"stored schedule run from web UI", "A run of “%s” was requested. It is skipped if another job holds its unique key. The next run is unchanged.",
+		(*schedule.Store).RunNow,
+	},
 }
 
 // changeStored applies an action to the stored schedule that the form names.
@@ -188,21 +265,25 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 		err = unknownAction(do)
 	}
 	t, invalid := readTicket(r.PostFormValue(ticketField))
-	if err := cmp.Or(err, invalid); err != nil {
+	last, badTime := formTime(r, "last-run")
+	if err := cmp.Or(err, invalid, badTime); err != nil {
 		h.fail(w, r, err)
 		return
+	}
+	if do == "run" && r.PostForm.Has("last-run") { // a script, or a page of an earlier release, has none
+		change.apply = func(s *schedule.Store, ctx context.Context, name string) error { return s.RunOnce(ctx, name, last) }
 	}
 	if t != "" {
 		t += ticket(do) // a row's buttons share one form
 	}
 	back := readStoredQuery(r, store).String()
+	name := r.PostFormValue("entry")
 	if !h.useTicket(r.Context(), t) {
-		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: submittedText + " " + change.report, Back: back})
+		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: submittedText + " " + fmt.Sprintf(change.report, cut(name, excerptSize)), Back: back})
 		return
 	}
 	ctx, cancel := detach(r.Context())
 	defer cancel()
-	name := r.PostFormValue("entry")
 	err = h.logChange(ctx, change.apply(store.Store, ctx, name), change.logged, "store", store.key, "entry", cut(name, excerptSize))
 	if err != nil {
 		h.returnTicket(ctx, t)
@@ -211,9 +292,12 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 	case do == "delete" && errors.Is(err, schedule.ErrNoEntry):
 		text := fmt.Sprintf("The schedule “%s” had already been deleted.", cut(name, excerptSize))
 		h.showDone(w, r, http.StatusGone, alreadyDone{Text: text, Back: back})
+	case errors.Is(err, schedule.ErrAlreadyRun):
+		text := fmt.Sprintf("A run of “%s” had already been requested since you opened the page, so no other was.", cut(name, excerptSize))
+		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: text, Back: back})
 	case err != nil:
 		h.fail(w, r, err)
 	default:
-		redirect(w, back+"&result="+do)
+		redirect(w, back+"&result="+do+"&entry="+url.QueryEscape(name))
 	}
 }

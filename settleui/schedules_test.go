@@ -89,7 +89,7 @@ func TestSchedules_ShowTheOutcomesOfRuns(t *testing.T) {
 		for _, v := range []*visitor{own, d.standalone(settleui.Options{Tables: []sqlq.Browser{q}, Schedulers: []*schedule.Scheduler{{DB: d.DB}}})} {
 			page := v.open(schedulesView)
 			assert.NotContains(t, page.html, "secret")
-			assert.Contains(t, page.text(), "All 5 Failed 3 Unfinished 1 Succeeded 1")
+			assert.Contains(t, page.text(), "All 5 Problems 1 Failed 3 Unfinished 1 Succeeded 1")
 			for _, name := range outcomes {
 				assert.Contains(t, page.scheduleRow(name).text(), name+" 10 s ago at start")
 			}

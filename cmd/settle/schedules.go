@@ -1,12 +1,12 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 // This file lists the schedules that the code of services defines.
@@ -29,6 +29,7 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 	if change != nil {
 		return s.changeEntry(ctx, t, names, change, entry)
 	}
+	only := schedule.StoredFilter(cmd.String("only"))
 	var rows []table.Row
 	var overdue, paused bool
 	tables := operands(s.args.values...)
@@ -41,22 +42,22 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 			return err
 		}
 		for _, e := range entries {
-			var status []string
-			if e.Paused {
-				status = append(status, "paused")
-				paused = true
+			if only == schedule.OnlyProblems && !e.NeedsAttention() || only == schedule.OnlyPaused && !e.Paused {
+				continue
 			}
-			if e.Overdue {
-				status = append(status, "overdue")
-				overdue = true
+			paused = paused || e.Paused
+			overdue = overdue || e.Overdue
+			state := scheduleState{
+				last: e.Last, next: e.Next, job: e.LastJob, skipped: e.Skipped, skipReason: e.SkipReason, runSkipped: e.RunSkipped, keyHolder: e.KeyHolder,
+				paused: e.Paused, overdue: e.Overdue, blocked: e.Blocked,
 			}
-			row := table.Row{"", shownName(e.Name), line(e.When, wide), cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), strings.Join(status, ", ")}
+			row := append(table.Row{"", shownName(e.Name), line(e.When, wide)}, state.cells()...)
 			if len(names) > 1 {
 				row[0] = shownName(name)
 			}
 			rows = append(rows, row)
 			if s.json {
-				if err := s.printJSON(map[string]any{"table": name, "name": e.Name, "when": e.When, "last": utc(e.Last), "next": utc(e.Next), "overdue": e.Overdue, "paused": e.Paused}); err != nil {
+				if err := s.printJSON(state.fields(map[string]any{"table": name, "name": e.Name, "when": e.When})); err != nil {
 					return err
 				}
 			}
@@ -64,12 +65,14 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 	}
 	switch {
 	case s.json:
+	case len(rows) == 0 && only != "":
+		s.note("no matching schedules")
 	case len(rows) == 0:
 		s.note("no schedules; an entry is listed once a scheduler has run it")
 	default:
-		s.print(table.Row{"table", "name", "when", "last run", "next run", "status"}, rows)
+		s.print(append(table.Row{"table", "name", "when"}, scheduleColumns...), rows)
 		if paused {
-			s.note("\npaused: the times advance, but nothing is enqueued, except by releases that cannot pause")
+			s.note("\npaused: the next run advances, but nothing is enqueued, except by releases that cannot pause")
 			s.note("resume an entry: settle%s schedules -resume NAME%s", s.repeatedFlags(), tables)
 		}
 		if overdue {

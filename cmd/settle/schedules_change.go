@@ -31,7 +31,7 @@ func scheduleFlags() (flags []cli.Flag) {
 	for _, c := range entryChanges {
 		flags = append(flags, &cli.StringFlag{Name: c.flag, Usage: c.usage})
 	}
-	return flags
+	return append(flags, onlyFlag())
 }
 
 // entryChangeOf returns the change whose flag is set, or nil, and the name of its entry.
@@ -41,6 +41,9 @@ func entryChangeOf(cmd *cli.Command) (_ *entryChange, name string, err error) {
 	case 0:
 		return nil, "", nil
 	case 1:
+		if cmd.IsSet("only") {
+			return nil, "", usageErrorf("-%s cannot be combined with -only", changes[0].flag)
+		}
 		return &changes[0], cmd.String(changes[0].flag), nil
 	}
 	return nil, "", usageErrorf("-%s cannot be combined with -%s", changes[0].flag, changes[1].flag)

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,7 +36,10 @@ func (s *site) runSchedules(names ...string) {
 	done := make(chan error, 2)
 	go func() { done <- store.Serve(ctx, func(error) {}) }()
 	go func() { done <- scheduler.Serve(ctx, func(error) {}) }()
-	assert.Eventually(s.t, func() bool { return s.countRows("jobs") == 2*len(names) }, services.Patience(time.Minute), 10*time.Millisecond)
+	assert.Eventually(s.t, func() bool {
+		entries, err := scheduler.Status(ctx) // an entry records its job after the commit
+		return err == nil && s.countRows("jobs") == 2*len(names) && !slices.ContainsFunc(entries, func(e schedule.Status) bool { return e.LastJob.ID == "" })
+	}, services.Patience(time.Minute), 10*time.Millisecond)
 	stop()
 	<-done
 	<-done

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	_ "time/tzdata" // resuming a stored schedule needs its zone, which the host may lack
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -30,7 +29,7 @@ type storedChange struct {
 var storedChanges = []storedChange{
 	{"pause", "pause a schedule; its runs are skipped", "paused the schedule %q", "", (*schedule.Store).Pause},
 	{"resume", "resume a schedule; its skipped runs are not made up", "resumed the schedule %q", "", (*schedule.Store).Resume},
-	{"run", "have a worker enqueue one extra job, even if the schedule is paused", "requested a run of the schedule %q", "", (*schedule.Store).RunNow},
+	{"run", "request one extra job, even if the schedule is paused", "requested a run of the schedule %q; it is skipped if another job holds its unique key", "", (*schedule.Store).RunNow},
 	{"delete", "delete a schedule permanently, after confirmation", "deleted the schedule %q", "permanently delete the schedule %q?", (*schedule.Store).Delete},
 }
 
@@ -41,6 +40,7 @@ func (s *shell) storedSchedulesCommand() *cli.Command {
 	below := []*cli.Command{s.command("list", "list schedules by name, with their last and next run", "", s.storedList, []cli.Flag{
 		storeFlag(),
 		&cli.StringFlag{Name: "prefix", Usage: "select the names that begin with `TEXT`; case-sensitive, without wildcards"},
+		onlyFlag(),
 		&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 100, Usage: "list at most `N`; 0 lists all"},
 		&cli.StringFlag{Name: "after", Usage: "start after the schedule `NAME`"},
 	})}
@@ -102,7 +102,8 @@ func (t *sqlBackend) onlyStore(ctx context.Context) (string, error) {
 
 // storedList is `settle stored-schedules list`.
 func (s *shell) storedList(ctx context.Context, cmd *cli.Command) error {
-	storeName, prefix, after, limit := cmd.String("store"), cmd.String("prefix"), cmd.String("after"), cmd.Int("limit")
+	storeName, limit := cmd.String("store"), cmd.Int("limit")
+	query := schedule.StoredQuery{Prefix: cmd.String("prefix"), Only: schedule.StoredFilter(cmd.String("only")), After: cmd.String("after")}
 	if err := s.args.none("select names with -prefix, and the table with -store"); err != nil {
 		return err
 	}
@@ -114,7 +115,7 @@ func (s *shell) storedList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer end()
-	all, next, err := readStored(ctx, store, prefix, after, limit)
+	all, next, err := readStored(ctx, store, query, limit)
 	if err != nil {
 		return err
 	}
@@ -127,19 +128,24 @@ func (s *shell) storedList(ctx context.Context, cmd *cli.Command) error {
 	return nil
 }
 
-// readStored is like [schedule.Store.List] for any limit. A limit of 0 reads all.
-func readStored(ctx context.Context, store *schedule.Store, prefix, after string, limit int) (all []schedule.Stored, next string, err error) {
+// readStored is like [schedule.Store.Browse] for any limit. A limit of 0 reads all.
+func readStored(ctx context.Context, store *schedule.Store, query schedule.StoredQuery, limit int) (all []schedule.Stored, next string, err error) {
 	for {
-		size := storedPageSize
+		query.Limit = storedPageSize
 		if limit > 0 {
-			size = min(size, limit-len(all))
+			query.Limit = min(query.Limit, limit-len(all))
 		}
-		var page []schedule.Stored
-		page, after, err = store.List(ctx, prefix, after, size)
-		all = append(all, page...)
-		if err != nil || after == "" || len(all) == limit {
-			return all, after, err
+		var page schedule.StoredPage
+		if query.Only == "" { // List saves counting all schedules for each page
+			page.Schedules, page.Next, err = store.List(ctx, query.Prefix, query.After, query.Limit)
+		} else {
+			page, err = store.Browse(ctx, query)
 		}
+		all = append(all, page.Schedules...)
+		if err != nil || page.Next == "" || len(all) == limit {
+			return all, page.Next, err
+		}
+		query.After = page.Next
 	}
 }
 
@@ -151,41 +157,43 @@ func (s *shell) printStored(all []schedule.Stored) error {
 		if err := cmp.Or(e.Err, unreadable); err != nil {
 			failure = err.Error()
 		}
+		state := scheduleState{
+			last: e.Last, next: e.Next, job: e.LastJob, skipped: e.Skipped, skipReason: e.SkipReason, runSkipped: e.RunSkipped, keyHolder: e.KeyHolder,
+			paused: e.Paused, overdue: e.Overdue, blocked: e.Blocked, ended: e.Ended, runRequested: e.RunRequested, failure: failure,
+		}
 		if !s.json {
-			rows = append(rows, table.Row{
-				shownName(e.Name), line(e.When.String(), wide), shownName(e.Queue), line(job.Type, narrow),
-				cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), storedStatus(e), line(failure, causeWidth),
-			})
+			rows = append(rows, append(table.Row{shownName(e.Name), storedWhen(e), shownName(e.Destination), line(job.Type, narrow)}, state.cells()...))
 			continue
 		}
-		err := s.printJSON(map[string]any{
-			"name": e.Name, "when": e.When.String(), "queue": e.Queue, "type": job.Type, "last": utc(e.Last), "next": utc(e.Next),
-			"paused": e.Paused, "run_requested": e.RunRequested, "overdue": e.Overdue, "error": failure,
-		})
+		err := s.printJSON(state.fields(map[string]any{
+			"name": e.Name, "when": e.When.String(), "queue": e.Destination, "type": job.Type, "run_requested": e.RunRequested, "error": failure,
+			"start": utc(e.Start), "end": utc(e.End), "spread_seconds": e.Spread.Seconds(), "ended": e.Ended,
+		}))
 		if err != nil {
 			return err
 		}
 	}
 	if len(rows) > 0 {
-		s.print(table.Row{"name", "when", "queue", "type", "last run", "next run", "status", "error"}, rows)
+		s.print(append(table.Row{"name", "when", "queue", "type"}, scheduleColumns...), rows)
 	} else if !s.json {
 		s.note("no matching stored schedules")
 	}
 	return nil
 }
 
-func storedStatus(e schedule.Stored) string {
-	var words []string
-	if e.Paused {
-		words = append(words, "paused")
+// storedWhen describes the instants of a schedule with its bounds and spread.
+func storedWhen(e schedule.Stored) string {
+	text := line(e.When.String(), wide)
+	if !e.Start.IsZero() {
+		text += ", from " + formatTime(e.Start)
 	}
-	if e.RunRequested {
-		words = append(words, "run requested")
+	if !e.End.IsZero() {
+		text += ", until " + formatTime(e.End)
 	}
-	if e.Overdue {
-		words = append(words, "overdue")
+	if e.Spread > 0 {
+		text += ", spread over " + e.Spread.String()
 	}
-	return strings.Join(words, ", ")
+	return text
 }
 
 // changeStored runs one of storedChanges.

@@ -141,12 +141,18 @@ func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport
 		late, err := scheduler.Overdue(ctx)
 		r.fail(err)
 		r.facts.Late = append(r.facts.Late, late...)
+		if err == nil {
+			problems, err := stored.EntryProblems(ctx, scheduler)
+			r.fail(err)
+			r.facts.Attention = append(r.facts.Attention, problems...)
+		}
+		r.steps[symptom.EntriesName(scheduler.Name())] = "schedules -only problems" + operands(scheduler.Table)
 	}
 	for _, store := range found.ScheduleStores {
 		late, err := stored.Problems(ctx, store)
 		r.fail(err)
 		r.facts.Attention = append(r.facts.Attention, late...)
-		r.steps[store.Name()] = "stored-schedules list -store " + shellQuote(store.Table)
+		r.steps[store.Name()] = "stored-schedules list -store " + shellQuote(store.Table) + " -only problems"
 	}
 	return nil
 }
