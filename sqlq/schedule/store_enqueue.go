@@ -230,11 +230,9 @@ func (r *storeRound) advance(b *storeBatch, rows []*storedRow, now time.Time) {
 	var jobs int
 	for _, row := range rows {
 		runs := &rowRuns{row: row, claimed: *row}
-		cause := r.causes[row.name]
-		if cause == nil {
-			runs.jobs, cause = row.advance(r.whens.get(row.times), now)
-		}
-		if cause != nil {
+		var invalid error
+		runs.jobs, invalid = row.advance(r.whens.get(row.times), now)
+		if cause := cmp.Or(r.causes[row.name], invalid); cause != nil {
 			r.fail(runs, cause, now)
 		}
 		b.runs = append(b.runs, runs)
@@ -245,12 +243,17 @@ func (r *storeRound) advance(b *storeBatch, rows []*storedRow, now time.Time) {
 	}
 }
 
-// fail makes a row record an error, and keep its instants.
+// fail makes a row record an error, and keep its instants. If Missed can drop instants, the backoff ends at the
+// next one, so that each is tried.
 func (r *storeRound) fail(runs *rowRuns, cause error, now time.Time) {
 	r.causes[runs.row.name] = cause
 	runs.jobs = nil
+	next := runs.row.due
 	*runs.row = runs.claimed
 	runs.row.fail(cause, now)
+	if next > now.UnixMicro() && Missed(runs.row.missed) != MissedAll {
+		runs.row.due = min(runs.row.due, next)
+	}
 	if database.Classify(r.db, cause).Locked {
 		runs.row.due = min(runs.row.due, now.Add(lockedRetry).UnixMicro())
 	}

@@ -130,15 +130,13 @@ func TestStoreServe_ContinuesWhileATransactionHoldsUniqueKeys(t *testing.T) {
 		serveStore(t, p.Store)
 		p.await(len(all) - len(held))
 		sqltest.Eventually(t, p.db.Database(), len(held), "SELECT count(*) FROM stored_schedules WHERE failing = 1")
-		for _, s := range held {
-			found := p.get(s.Name)
-			assert.ErrorContains(t, found.Err, "an open transaction that holds the unique key")
-			assert.True(t, found.RunRequested)
-		}
+		cause := "an open transaction that holds the unique key"
 		if _, ok := p.db.(*mysql.DB); ok { // asking for the key's lock could extend it to the neighbouring keys
-			require.Eventually(t, func() bool {
-				return strings.Contains(p.get(held[0].Name).Err.Error(), "an uncommitted message")
-			}, sqltest.Deadline, 10*time.Millisecond)
+			cause = "an uncommitted message"
+		}
+		for _, s := range held {
+			require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(p.get(s.Name).Err), cause) }, sqltest.Deadline, 10*time.Millisecond, s.Name)
+			assert.True(t, p.get(s.Name).RunRequested)
 		}
 		require.NoError(t, tx.Rollback())
 		p.await(len(all))
@@ -225,6 +223,24 @@ func TestStoreServe_BacksOffWhileEveryPublishFails(t *testing.T) {
 		elapse(20 * time.Second)
 		assert.Len(t, p.jobsAfter(0), schedules)
 	}, sqltest.SQLite, sqltest.Postgres)
+}
+
+func TestStoreServe_TriesEachInstantDuringABackoff(t *testing.T) {
+	eachStoreOnFakeClock(t, func(t *testing.T, p *storeProcess) {
+		start := time.Now()
+		p.put("last", Every(time.Minute), MissedLast)
+		p.put("none", Every(time.Minute), MissedNone)
+		p.beforePublish(func([]settle.Message) error {
+			if time.Since(start) < 10*time.Minute+30*time.Second {
+				return errors.New("no key to encrypt with")
+			}
+			return nil
+		})
+		serveStore(t, p.Store)
+		elapse(12*time.Minute + 5*time.Second)
+		want := []time.Duration{11 * time.Minute, 12 * time.Minute}
+		assert.Equal(t, map[string][]time.Duration{"last": want, "none": want}, p.runs(start))
+	}, sqltest.SQLite)
 }
 
 func TestStoreServe_BacksOffWhileDueRowsAreLocked(t *testing.T) {
