@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -38,9 +40,9 @@ func (s setup) storedTarget() sqlq.Table {
 	return t
 }
 
-// storedInstants returns the instant of each job of the stored schedule.
-func (w *workload) storedInstants(ctx context.Context) (all []time.Time, err error) {
-	rows, err := w.db.Database().DB.Query(ctx, "SELECT headers FROM probes WHERE queue = 'stored'")
+// storedInstants returns the instant of each job of the stored schedule that meets the SQL conditions.
+func (w *workload) storedInstants(ctx context.Context, conditions ...string) (all []time.Time, err error) {
+	rows, err := w.db.Database().DB.Query(ctx, "SELECT headers FROM probes WHERE "+strings.Join(append(conditions, "queue = 'stored'"), " AND "))
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +67,8 @@ func (w *workload) awaitStoredRuns() {
 	})
 }
 
-// checkStoredRuns checks that each instant up to the schedule's last was enqueued once. The workers have stopped.
+// checkStoredRuns checks that each instant up to the schedule's last was enqueued once, and that the schedule
+// names the last job. The workers have stopped.
 func (w *workload) checkStoredRuns() {
 	store := &schedule.Store{DB: w.db, Table: w.tablePrefix() + tableprefix.StoredSchedules}
 	stored, err := store.Get(w.t.Context(), storedSchedule.Name)
@@ -78,4 +81,12 @@ func (w *workload) checkStoredRuns() {
 		want = append(want, at)
 	}
 	require.Equal(w.t, want, instants, "a stored schedule enqueues each instant once")
+	require.Zero(w.t, stored.Skipped, "a stored schedule counts no enqueued instant as skipped")
+	if stored.LastJob.ID == "" {
+		require.NotEmpty(w.t, os.Getenv("SETTLE_RELEASED_WORKER"), "only the release records no job id")
+		return
+	}
+	instants, err = w.storedInstants(w.t.Context(), "id = "+stored.LastJob.ID)
+	require.NoError(w.t, err)
+	require.Equal(w.t, []time.Time{stored.Last}, instants, "a stored schedule names the job of its last run")
 }
