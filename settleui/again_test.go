@@ -57,7 +57,7 @@ func TestSchedules_RunNow(t *testing.T) {
 		assert.Equal(t, 1, d.count(sqlq.JobReady))
 		status, err := scheduler.Status(t.Context())
 		require.NoError(t, err)
-		assert.Zero(t, status[0].Last, "a manual run must not count as a scheduled run")
+		assert.True(t, status[0].LastJob.Manual, "the manual run is the last run")
 		assert.NotContains(t, page.visitor.open("?view=schedules&result=forged").text(), "forged")
 	})
 }

@@ -27,7 +27,7 @@ func TestReleasedSchedule_KeepsTargetRowsAndStartKey(t *testing.T) {
 			f := loadNamed(t, kind, "app-e234b5ce", 20)
 			db := f.db.Database()
 			moveScheduleState(t, db)
-			const countRows = "SELECT count(*) FROM billing_schedules"
+			const countRows = "SELECT count(*) FROM billing_schedules WHERE substr(entry, 9, 4) NOT IN ('clai', 'last', 'pass')" // without newer kinds
 			releasedRows := sqltest.One[int](t, db, countRows)
 			reports := engine.NewQueue(db, sqlq.Jobs("billing_jobs", "reports"))
 

@@ -142,8 +142,10 @@ func (h historyReader) link(ctx context.Context, p *entryState) (l storedLink, e
 
 // describe sets the fields that follow from the entry's link and from the jobs of its table.
 func (st *Status) describe(l storedLink, jobs foundJobs) {
-	if job, ok := jobs.byID[l.lastJob.id]; ok && strings.EqualFold(job.Group, l.lastJob.queue) {
-		l.lastJob.queue = job.Group // a target row has it in lower case
+	// A run does not record its queue, which the message or an earlier version may have chosen.
+	job, ok := jobs.byID[l.lastJob.id]
+	if notDead := jobs.table.FinalState != "" && job.Final != sqlq.FinalDead; ok && (notDead || strings.EqualFold(job.Group, l.lastJob.queue)) {
+		l.lastJob.queue = job.Group
 	}
 	var s Stored
 	l.describe(&s, jobs)
