@@ -87,3 +87,13 @@ func TestScheduler_PublishesToTargetsThatRejectItsHeaders(t *testing.T) {
 		assert.Equal(t, 1, accepted)
 	})
 }
+
+func TestRunNow_NeedsNoScheduleTable(t *testing.T) {
+	t.Parallel()
+	eachDatabase(t, func(t *testing.T, open func() DB) {
+		d := deploy(t, open())
+		s := &Scheduler{DB: d.db, Table: "missing", Logger: sqltest.Quiet, Entries: []Entry{{Name: "report", When: hourly, To: d.jobs, Message: stamped}}}
+		require.NoError(t, s.RunNow(t.Context(), "report"))
+		assert.Equal(t, 1, d.count("jobs"))
+	})
+}

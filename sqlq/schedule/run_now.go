@@ -62,7 +62,7 @@ func (s *Scheduler) runNow(ctx context.Context, name string, last *time.Time) er
 		return r.table.Explain("reading the clock", err)
 	}
 	rows, err := r.allRowsOn(ctx, database.Primary(r.table.DB))
-	if err != nil && !r.table.DB.Answered(err) { // publishing needs no privilege on this table
+	if err != nil && r.mayPass(err) { // publishing needs neither this table nor a privilege on it
 		return r.table.Explain("reading the table", err)
 	}
 	adoptSuffixes(r.entries[i:i+1], indexRows(rows))

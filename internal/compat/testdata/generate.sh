@@ -68,6 +68,7 @@ e234b5ce prefixed
 f1d89a7a control
 ccd46688 pauses
 c64febf6 stored
+3b0ec966 services
 2afeb814 linked
 EOF
 
