@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -265,6 +267,42 @@ func TestStoreServe_GivesEachScheduleOfABatchItsOwnJob(t *testing.T) {
 			require.Equal(t, sqlq.JobReady, s.LastJob.State, s.Name)
 		}
 	})
+}
+
+func TestStoreServe_LinksJobsThroughAWrappedPoolOfMySQL(t *testing.T) {
+	eachStoreKind(t, func(t *testing.T, kind string) {
+		dsn := sqltest.NewDatabase(t, kind)
+		p := newStoreProcess(t, kind, &sqltest.ClockLine{DSN: dsn}).migrate()
+		names := []string{"a", "b", "taken", "unique"}
+		for _, name := range names {
+			var options []job.Option
+			if len(name) > 1 {
+				options = append(options, job.Unique(name))
+			}
+			p.put(name, Every(100_000*time.Hour), MissedLast, options...)
+			require.NoError(t, p.RunNow(t.Context(), name))
+		}
+		holder, err := storedReport.Enqueue(t.Context(), p.queue, "x", job.Unique("taken"))
+		require.NoError(t, err)
+		pool, err := sql.Open("mysql", dsn)
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, pool.Close()) })
+		db, err := mysql.Wrap(pool, mysql.Options{})
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, db.Close()) })
+		wrapped := &Store{DB: db, To: storeQueue(db)}
+		serveStore(t, wrapped)
+		sqltest.Eventually(t, p.db.Database(), 0, "SELECT count(*) FROM stored_schedules WHERE run_requested <> ''")
+
+		assert.Equal(t, holder, p.get("taken").KeyHolder)
+		jobs := p.jobsAfter(0)[1:]
+		require.Len(t, jobs, 3)
+		for _, j := range jobs {
+			found, err := wrapped.Get(t.Context(), j.schedule)
+			require.NoError(t, err)
+			assert.Equal(t, LastJob{ID: fmt.Sprint(j.id), Queue: "main", Table: "jobs", Manual: true, State: sqlq.JobReady}, found.LastJob)
+		}
+	}, sqltest.MySQL, sqltest.MariaDB)
 }
 
 func TestStoreList_ReadsTheJobsOfAPageWithOneQuery(t *testing.T) {
