@@ -32,7 +32,7 @@ func TestReleasedStore_ContinuesItsSchedules(t *testing.T) {
 			var described []string
 			for _, s := range page {
 				described = append(described, fmt.Sprintf("%q: %v to %s, missed %d, last %d, next %d, paused %t, requested %t, failing %t",
-					s.Name, s.When, s.Queue, s.Missed, s.Last.Year(), s.Next.Year(), s.Paused, s.RunRequested, s.Err != nil))
+					s.Name, s.When, s.Destination, s.Missed, s.Last.Year(), s.Next.Year(), s.Paused, s.RunRequested, s.Err != nil))
 			}
 			require.Equal(t, []string{
 				`"Müller's Report ": 30 6 * * mon-fri Europe/Berlin to exports, missed 2, last 1, next 1, paused true, requested true, failing false`,
@@ -43,7 +43,7 @@ func TestReleasedStore_ContinuesItsSchedules(t *testing.T) {
 			}, described)
 			assertStoredJob(t, page[0], job.Key("müller"), job.Priority(3), job.Delay(time.Minute), job.Expires(time.Hour),
 				job.UniqueFor("report", 2*time.Hour), job.Header("tenant", tenant), job.AttemptLimit(2))
-			assertStoredJob(t, page[4], job.UniqueWhileWaiting("report"))
+			assertStoredJob(t, page[4], job.UniqueWhileWaiting("report"), job.To("reports"))
 
 			stop := start(t, func(ctx context.Context) error { return store.Serve(ctx, func(error) {}) })
 			sqltest.Eventually(t, db, 5, "SELECT count(*) FROM jobs WHERE queue = 'reports'")

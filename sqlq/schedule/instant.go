@@ -15,8 +15,8 @@ import (
 
 // The headers of a stored schedule's jobs.
 const (
-	headerSchedule = "x-settle-schedule"
-	headerInstant  = "x-settle-schedule-at" // in RFC 3339
+	headerSchedule = headers.StoredSchedule
+	headerInstant  = headers.StoredScheduleAt
 )
 
 // InstantOf returns the name of the [Entry] or the stored schedule that has enqueued d, and the instant in UTC.

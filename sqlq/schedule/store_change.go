@@ -12,11 +12,11 @@ import (
 
 // This file changes stored schedules. Each change locks the row first, so it is ordered with the enqueues.
 
-// Put creates a schedule, or replaces the one with that name. Later runs use the new job. Put does not end
-// a pause, and keeps the instants that are already due. The next other instant follows both the put and
-// the last enqueued instant.
+// Put creates a schedule, or replaces the one with that name. Later runs use the new job. Put can begin a
+// pause but does not end one, and keeps the instants that are already due. The next other instant follows both
+// the put and the last enqueued instant.
 //
-// If the schedule is invalid, the error names the cause and is marked with [settle.Permanent].
+// If the schedule is invalid, the error wraps a [*FieldError] and is marked with [settle.Permanent].
 func (s *Store) Put(ctx context.Context, schedule Stored) error {
 	doing := fmt.Sprintf("putting %.300q", schedule.Name)
 	put, err := s.newPut(&schedule, storedWhens{})
@@ -42,7 +42,7 @@ func (s *Store) newPut(schedule *Stored, whens storedWhens) (*storedPut, error) 
 // apply is the storedRule of the put.
 func (p *storedPut) apply(r *storedRow, now time.Time) error {
 	r.paused = r.paused || p.paused
-	return r.put(p.def, p.whens.get(p.def.times), now)
+	return r.put(p.def, p.whens, now)
 }
 
 // put locks one name, and applies p to its row.

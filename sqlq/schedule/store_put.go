@@ -11,12 +11,9 @@ import (
 // maxKept is the most due instants that a put keeps when it changes a schedule's times.
 const maxKept = 1000
 
-// put replaces the definition, and keeps the instants that are due. w has the times of def.
-func (r *storedRow) put(def storedDefinition, when When, now time.Time) error {
-	w, ok := when.(cachedWhen)
-	if !ok {
-		w = storedWhens{}.get(def.times)
-	}
+// put replaces the definition, and keeps the instants that are due.
+func (r *storedRow) put(def storedDefinition, whens storedWhens, now time.Time) error {
+	w := whens.get(def.times)
 	old := *r
 	if !old.hasDefinition(def) {
 		if err := def.checkRuns(old.storedDefinition, w, now); err != nil {
@@ -33,7 +30,7 @@ func (r *storedRow) put(def storedDefinition, when When, now time.Time) error {
 	case len(listed) == 0:
 		listed = append(listed, r.following(times, r.reached(now)))
 	case listErr != nil, old.times != def.times, old.start != def.start, old.end != def.end && (old.endsBefore(reached) || def.endsBefore(reached)):
-		kept, err := old.keptInstants(listed, def, w, reached)
+		kept, err := old.keptInstants(listed, whens.get(old.times), def, reached)
 		if err != nil {
 			return err
 		}
@@ -69,18 +66,13 @@ func (def storedDefinition) checkRuns(previous storedDefinition, w cachedWhen, n
 	return nil
 }
 
-// keptInstants returns the row's instants up to reached that may still be enqueued under def, whose times are w.
-func (r *storedRow) keptInstants(listed []time.Time, def storedDefinition, w cachedWhen, reached time.Time) (kept []time.Time, err error) {
+// keptInstants returns the row's instants up to reached that may still be enqueued under def. w has the
+// row's times.
+func (r *storedRow) keptInstants(listed []time.Time, w cachedWhen, def storedDefinition, reached time.Time) (kept []time.Time, err error) {
 	for _, d := range []storedDefinition{r.storedDefinition, def} {
 		if d.endsBefore(reached) {
 			reached = d.end.orZero()
 		}
-	}
-	if listed[0].After(reached) {
-		return nil, nil
-	}
-	if r.times != def.times {
-		w = storedWhens{}.get(r.times)
 	}
 	if validateWhen(w.When) != nil { // only the listed instants are known
 		return slices.DeleteFunc(listed, reached.Before), nil

@@ -38,6 +38,9 @@ func (s *Store) selectStored(ctx context.Context, t *storeTable, ex driver.Exece
 	jobs := s.findJobs(ctx, t, ex, rows)
 	whens := storedWhens{}
 	for _, r := range rows {
+		if r.queueOrigin == queueUnknown && r.queue == defaultQueue(s.To) {
+			r.queueOrigin = queueImplied
+		}
 		found := r.stored(whens.get(r.times).When, now)
 		r.describe(&found, jobs[r.jobTable])
 		found.LastJob.TableSchema = cmp.Or(found.LastJob.TableSchema, s.TableSchema)

@@ -146,13 +146,13 @@ func TestStorePut_RepeatsNoInstantAfterTheClockIsSetBack(t *testing.T) {
 	def, err := (&Stored{Name: "a", When: hourly, Job: storedReport.Template("x")}).define(nil)
 	require.NoError(t, err)
 	var row storedRow
-	require.NoError(t, row.put(def, hourly, now.Add(-time.Second)))
+	require.NoError(t, row.put(def, storedWhens{}, now.Add(-time.Second)))
 	jobs, err := row.advance(storedWhens{}.get(def.times), now)
 	require.NoError(t, err)
 	require.Len(t, jobs, 1)
 
 	earlier := now.Add(-time.Minute)
-	require.NoError(t, row.put(def, hourly, earlier))
+	require.NoError(t, row.put(def, storedWhens{}, earlier))
 	assert.Equal(t, now.Add(time.Hour), row.next())
 	require.NoError(t, errors.Join(row.pause(earlier), row.resume(earlier)))
 	assert.Equal(t, now.Add(time.Hour), row.next())

@@ -124,7 +124,7 @@ func (s Stored) Validate() error {
 	if err != nil {
 		return err
 	}
-	return (&storedRow{name: s.Name}).put(def, storedWhens{}.get(def.times), time.Now())
+	return (&storedRow{name: s.Name}).put(def, storedWhens{}, time.Now())
 }
 
 // define validates the schedule, and returns its columns. to may be nil. Any error is a [*FieldError].

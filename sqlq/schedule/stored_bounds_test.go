@@ -34,7 +34,7 @@ func (c *rowClock) tryPut(s Stored) error {
 	}
 	def, err := s.define(nil)
 	require.NoError(c.t, err)
-	return c.row.put(def, storedWhens{}.get(def.times), c.now)
+	return c.row.put(def, storedWhens{}, c.now)
 }
 
 func (c *rowClock) put(s Stored) {
@@ -274,11 +274,12 @@ func TestStoreGet_ReturnsTheQueueAsItWasPut(t *testing.T) {
 			released  bool
 			want      []string // the destination: as put, with a job to "new", and with a job without To
 		}{
-			"default":        {want: []string{"main", "new", "main"}},
-			"job":            {to: "old", want: []string{"old", "new", "main"}},
-			"named":          {queue: "own", to: "old", want: []string{"own", "own", "own"}},
-			"named default":  {queue: "main", want: []string{"main", "main", "main"}},
-			"released named": {queue: "own", released: true, want: []string{"own", "own", "own"}},
+			"default":          {want: []string{"main", "new", "main"}},
+			"job":              {to: "old", want: []string{"old", "new", "main"}},
+			"named":            {queue: "own", to: "old", want: []string{"own", "own", "own"}},
+			"named default":    {queue: "main", want: []string{"main", "main", "main"}},
+			"released default": {released: true, want: []string{"main", "new", "main"}},
+			"released named":   {queue: "own", released: true, want: []string{"own", "own", "own"}},
 		} {
 			template := func(to string) Stored {
 				return Stored{Name: name, When: Every(time.Hour), Queue: c.queue, Job: storedReport.Template("x", job.To(to))}
