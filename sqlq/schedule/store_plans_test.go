@@ -3,7 +3,6 @@ package schedule
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"testing"
 	"time"
 
@@ -28,12 +27,14 @@ const (
 
 // eachSmallTable runs a test on a pool that settle has not tuned, and that has not used the table yet.
 func eachSmallTable(t *testing.T, test func(t *testing.T, p *storeProcess)) {
-	for _, rows := range []int{0, 3} {
-		t.Run(fmt.Sprint(rows, " rows"), func(t *testing.T) {
+	for name, sizes := range map[string][]int{"new": nil, "small": {3}, "emptied": {3, 0}} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dsn := sqltest.NewDatabase(t, sqltest.Postgres)
 			owner := newStoreProcess(t, sqltest.Postgres, &sqltest.ClockLine{DSN: dsn}).migrate()
-			require.NoError(t, owner.Sync(t.Context(), "", hourlyList("x", numberedNames("old/", 0, rows)...)))
+			for _, rows := range sizes {
+				require.NoError(t, owner.Sync(t.Context(), "", hourlyList("x", numberedNames("old/", 0, rows)...)))
+			}
 			sqltest.Exec(t, owner.db.Database(), "ALTER TABLE stored_schedules SET (autovacuum_enabled = false)")
 			sqltest.Exec(t, owner.db.Database(), "ANALYZE stored_schedules")
 			pool, err := pgxpool.New(t.Context(), dsn)

@@ -281,7 +281,6 @@ func TestStoreSync_KeepsThePauseOfAScheduleThatWasJustCreated(t *testing.T) {
 // tracedConnector hides the driver's connector, as a wrapper for tracing does.
 type tracedConnector struct{ sqldriver.Connector }
 
-// One statement would have too many parameters for the small jobs, and too many bytes for the large ones.
 func TestStoreSync_SplitsLongLists(t *testing.T) {
 	eachStoreKind(t, func(t *testing.T, kind string) {
 		dsn := sqltest.NewDatabase(t, kind)
@@ -299,8 +298,15 @@ func TestStoreSync_SplitsLongLists(t *testing.T) {
 			defer wrapped.Close()
 			stores = append(stores, &Store{DB: wrapped})
 		}
-		for i, s := range stores {
-			for _, c := range []struct{ from, to, size int }{{0, 2200, 1}, {1200, 1900, 2}, {0, 130 >> (3 * i), maxStoredJob - 100}} {
+		small, large := 1100, 16
+		switch kind {
+		case sqltest.Postgres: // it allows 65,535 parameters
+			small = 4400
+		case sqltest.MariaDB: // its packets have up to 16 MB
+			large = 260
+		}
+		for _, s := range stores {
+			for _, c := range []struct{ from, to, size int }{{0, small, 1}, {600, 1200, 2}, {0, large, maxStoredJob - 100}} {
 				argument, names := strings.Repeat("x", c.size), numberedNames("a/", c.from, c.to)
 				require.NoError(t, s.Sync(t.Context(), "a/", hourlyList(argument, names...)))
 				require.True(t, assert.ObjectsAreEqual(argumentsOf(argument, names...), p.arguments()), "%+v", c)
