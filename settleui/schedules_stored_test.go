@@ -187,7 +187,7 @@ func TestStoredSchedules_AreOneProblemIfOverdue(t *testing.T) {
 		v := d.showStores(store)
 		assert.NotContains(t, v.open("?").text(), "overdue")
 		time.Sleep(2 * time.Hour)
-		assert.Contains(t, v.open("?").text(), "Stored schedules that fail or are overdue: 2")
+		assert.Contains(t, v.open("?").text(), "Stored schedules that need attention: 2")
 		assert.Contains(t, v.open(storedView).scheduleRow("b").text(), "overdue")
 	})
 }

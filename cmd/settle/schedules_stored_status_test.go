@@ -15,7 +15,7 @@ func TestStatus_ReportsOverdueStoredSchedulesWithoutWorkers(t *testing.T) {
 	s.exec("UPDATE stored_schedules SET due_at = 1 WHERE schedule_name <> 'punctual'")
 	a := s.operate("status -check")
 	assert.Equal(t, exitAttention, a.code)
-	assert.Contains(t, a.out, `Stored schedules that fail or are overdue: 2, such as "a".`)
+	assert.Contains(t, a.out, `Stored schedules that need attention: 2, such as "a".`)
 	assert.Contains(t, a.out, "stored-schedules list -store stored_schedules -only problems")
 	assert.Len(t, s.listStored("-store stored_schedules -only problems"), 2)
 }

@@ -106,7 +106,7 @@ func BatchSeverity(leftOpen bool, pendingMember string) string {
 	return Urgent
 }
 
-// StoreText returns the text of the problem of a store whose schedules fail or are overdue.
+// StoreText returns the text of the problem of a store whose schedules need attention.
 func StoreText(count int, example string) string {
-	return fmt.Sprintf("Stored schedules that fail or are overdue: %d, such as %q.", count, example)
+	return fmt.Sprintf("Stored schedules that need attention: %d, such as %q.", count, example)
 }

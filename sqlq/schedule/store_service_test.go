@@ -251,7 +251,7 @@ func TestStoreServe_IsolatesFailingSchedules(t *testing.T) {
 		assert.NoError(t, rt.Ready())
 		symptoms := rt.Symptoms()
 		require.Len(t, symptoms, 1)
-		assert.Equal(t, `Stored schedules that fail or are overdue: 6, such as "instants".`, symptoms[0].Text)
+		assert.Equal(t, `Stored schedules that need attention: 6, such as "instants".`, symptoms[0].Text)
 		assert.ErrorContains(t, symptoms[0].Err, "invalid time")
 		mu.Lock()
 		assert.Len(t, tries, 8, "the delays are 1, 2, 4, 8, 16, 32 and 64 s, each up to a poll longer")
