@@ -89,7 +89,7 @@ func run(ctx context.Context, out io.Writer) error {
 
 	a := app.New(db, app.Config{})
 	store := a.ScheduleStore(a.Queue("reports", 1))
-	if err := a.Migrate(ctx, store.Migrations()); err != nil {
+	if err := a.Migrate(ctx); err != nil {
 		return err
 	}
 	if err := useService(ctx, customers{db.SQL(), store}, out); err != nil {

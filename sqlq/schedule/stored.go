@@ -250,7 +250,7 @@ func (def storedDefinition) routedJob() (settle.Message, error) {
 // hold returns the duration of the job's UniqueFor, or zero.
 func (def storedDefinition) hold() time.Duration {
 	var o storedOptions
-	if json.Unmarshal([]byte(def.options), &o) != nil {
+	if !strings.Contains(def.options, "unique_for") || json.Unmarshal([]byte(def.options), &o) != nil { // decoding would slow a Sync down
 		return 0
 	}
 	return o.UniqueFor
