@@ -115,7 +115,7 @@ func TestSchedules_OfManyQueuesStayShortAndFitAPhone(t *testing.T) {
 	}{{"dark", 360, 5500}, {"light", 900, 2500}, {"light", 1200, 2000}} {
 		tab.emulate(screen.scheme, screen.width)
 		tab.do(chromedp.Navigate(url))
-		tab.awaitText(".tabs", "All "+total+" Overdue 1 Failed 2 Unfinished 1 Succeeded 3")
+		tab.awaitText(".tabs", "All "+total+" Overdue 1 Problems 1 Failed 2 Unfinished 1 Succeeded 3")
 		tab.awaitText("tbody tr", "retired")
 		keepScreenshot(tab, fmt.Sprint("all-", screen.width))
 		assert.LessOrEqual(t, evaluate(tab, chromedp.Evaluate[int64](`document.documentElement.scrollWidth`)), screen.width)
@@ -130,7 +130,7 @@ func TestSchedules_OfManyQueuesStayShortAndFitAPhone(t *testing.T) {
 	tab.awaitText(".paging", "1 to 20 of 80")
 	tab.do(chromedp.Click(`[rel=next]`))
 	tab.awaitText(".paging", "21 to 40 of 80")
-	tab.do(chromedp.Click(`.tabs .bad`))
+	tab.do(chromedp.Click(`.tabs .bad[href*=failed]`))
 	tab.awaitText(".paging", "1 to 2 of 2")
 	keepScreenshot(tab, "failed-360")
 	tab.do(chromedp.Click(`tbody tr:first-child td > a.run`))
