@@ -15,11 +15,8 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
-	"github.com/settlemq/settle/sqlq/internal/driver"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file links entries to their jobs. It turns an entry's recent runs into a [storedLink], so that both kinds
@@ -156,19 +153,4 @@ func (st *Status) describe(l storedLink, jobs foundJobs) {
 	l.lastJob.id = cmp.Or(l.lastJob.id, l.skips.holder)
 	l.describe(&s, jobs)
 	st.Blocked = s.Blocked && l.skips.holder != ""
-}
-
-// standardQueue returns a queue of a table with the standard columns, or nil if the table does not exist.
-func standardQueue(ctx context.Context, db *database.Database, ex driver.Execer, home, name string) (jobReader, error) {
-	found, err := db.Dialect.Found(ctx, ex, home, name)
-	if err != nil || len(found) == 0 {
-		return nil, err
-	}
-	t := sqlq.Jobs(name, "queue")
-	if !slices.ContainsFunc(found, func(c schema.Column) bool { return c.Name == t.FinalState }) {
-		t = sqlq.Standard(name, "queue")
-	}
-	t.Schema = home
-	t.Priority = "" // the table may lack it
-	return engine.NewQueue(db, t), nil
 }

@@ -47,24 +47,32 @@ func (s *Store) readJobs(ctx context.Context, t *storeTable, ex driver.Execer, t
 		case target == table:
 			return read(queue)
 		}
-		home := cmp.Or(table.schema, t.Schema)
-		found, err := t.DB.Dialect.Found(ctx, ex, home, table.name)
-		if err != nil || len(found) == 0 {
+		queue, err := standardQueue(ctx, t.DB, ex, cmp.Or(table.schema, t.Schema), table.name)
+		if queue == nil {
 			return err
 		}
-		standard := sqlq.Jobs(table.name, "queue")
-		if !slices.ContainsFunc(found, func(c schema.Column) bool { return c.Name == standard.FinalState }) {
-			standard = sqlq.Standard(table.name, "queue")
-		}
-		standard.Schema = home
-		standard.Priority = "" // the table may lack it
-		return read(engine.NewQueue(t.DB, standard))
+		return read(queue)
 	}
 	if s.inTx {
 		_, err := attempt(ctx, ex, work)
 		return err
 	}
 	return work()
+}
+
+// standardQueue returns a queue of a table with the standard columns, or nil if the table does not exist.
+func standardQueue(ctx context.Context, db *database.Database, ex driver.Execer, home, name string) (jobReader, error) {
+	found, err := db.Dialect.Found(ctx, ex, home, name)
+	if err != nil || len(found) == 0 {
+		return nil, err
+	}
+	t := sqlq.Jobs(name, "queue")
+	if !slices.ContainsFunc(found, func(c schema.Column) bool { return c.Name == t.FinalState }) {
+		t = sqlq.Standard(name, "queue")
+	}
+	t.Schema = home
+	t.Priority = "" // the table may lack it
+	return engine.NewQueue(db, t), nil
 }
 
 // attempt runs work under a savepoint, and undoes it if it fails. usable reports whether tx can continue.
