@@ -193,7 +193,7 @@ func TestSchedule_FailsWhileTheHolderOfItsKeyRetries(t *testing.T) {
 			require.Equal(t, failing, names, "after %d skips", skips)
 		}
 		_, text := r.failedSchedules()
-		assert.Contains(t, text, "All 5 Failed 3 Skipped 5")
+		assert.Contains(t, text, "All 5 Problems 4 Failed 3 Skipped 5", "the sleeping job blocks its schedule too")
 		assert.Equal(t, 3, strings.Count(text, "earlier job: retrying"))
 
 		r.retryNow(t)
@@ -205,6 +205,6 @@ func TestSchedule_FailsWhileTheHolderOfItsKeyRetries(t *testing.T) {
 		time.Sleep(time.Second)
 		names, text = r.failedSchedules()
 		assert.Empty(t, names)
-		assert.Contains(t, text, "All 5 Failed 0")
+		assert.Contains(t, text, "All 5 Problems 1 Failed 0")
 	})
 }
