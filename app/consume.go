@@ -83,7 +83,12 @@ func (b *Base) subscribe(s *settings, handler any, register registerFunc) *settl
 		o.MaxCrashes = 0
 		notIsolated = errLane
 	default:
-		o.OnMaxCrashesUnsupported = func(reason error) { notIsolated = reason }
+		o.OnMaxCrashesUnsupported = func(reason error) {
+			notIsolated = reason
+			if s.OnMaxCrashesUnsupported != nil {
+				s.OnMaxCrashesUnsupported(reason)
+			}
+		}
 	}
 	sub := register(o)
 	b.noteConsumer(sub.Source(), s)

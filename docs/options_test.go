@@ -62,6 +62,8 @@ func (s settings) set(name string, v reflect.Value) {
 		s.setFields(name+".", v)
 	case v.IsZero() && v.Kind() != reflect.Bool:
 		s[name] = "unset"
+	case v.Kind() == reflect.Func:
+		s[name] = "set"
 	case v.Type() == reflect.TypeFor[time.Duration]():
 		s[name] = time.Duration(v.Int()).String()
 	default:
