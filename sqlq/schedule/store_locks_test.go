@@ -130,7 +130,7 @@ func TestStoreServe_ContinuesWhileATransactionHoldsUniqueKeys(t *testing.T) {
 		serveStore(t, p.Store)
 		p.await(len(all) - len(held))
 		sqltest.Eventually(t, p.db.Database(), len(held), "SELECT count(*) FROM stored_schedules WHERE failing = 1")
-		cause := "an open transaction that holds the unique key"
+		cause := "SQLSTATE 55P03" // the lock timeout, and not that of the publish
 		if _, ok := p.db.(*mysql.DB); ok { // asking for the key's lock could extend it to the neighbouring keys
 			cause = "an uncommitted message"
 		}
