@@ -217,8 +217,8 @@ func patience(mode storeMode, rows []*storedRow, claiming time.Duration) databas
 	switch {
 	case mode == wholeBatch:
 		p.Lock += 50 * time.Millisecond
-		p.Statement += 500 * time.Millisecond
-		p.Search = 2 * p.Statement
+		p.Statement += time.Second
+		p.Search = p.Statement
 	case len(rows) == 1:
 		p.Statement <<= min(max(rows[0].failures, 0), 10)
 	}
