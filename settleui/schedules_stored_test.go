@@ -136,7 +136,7 @@ func TestStoredSchedules_FollowMaySee(t *testing.T) {
 		run(t, rt)
 		time.Sleep(time.Hour + 10*time.Minute)
 		synctest.Wait()
-		assert.Equal(t, 1, strings.Count(v.open("?").text(), "Stored schedules that fail"), "the worker's report and the page's check are one problem")
+		assert.Equal(t, 1, strings.Count(v.open("?").text(), "Stored schedules that need attention"), "the worker's report and the page's check are one problem")
 		for hidden = range secrets {
 			for field, secret := range secrets {
 				assert.Equal(t, field != hidden, strings.Contains(v.open(storedView).text(), secret), "%s while %s is hidden", field, hidden)
