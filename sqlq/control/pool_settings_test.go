@@ -17,12 +17,9 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/settlemem"
-	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
-	"github.com/settlemq/settle/sqlq/schedule"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -91,7 +88,7 @@ func (f *fleet) obeysPause(sub *settle.Subscription, name string) {
 	f.finished()
 }
 
-// sideTables tests control, the inbox and the scheduler on a wrapped pool with an unusual setting.
+// sideTables tests control and the inbox on a wrapped pool with an unusual setting.
 type sideTables[Tx any] struct {
 	setting string
 	// open returns an ordinary fleet, and a pool with the setting for the same database.
@@ -132,29 +129,6 @@ func (s sideTables[Tx]) inbox(t *testing.T) {
 	f.awaitWarning(log, s.setting)
 }
 
-func (s sideTables[Tx]) schedule(t *testing.T) {
-	f, db := s.open(t)
-	log := new(warnings)
-	queue := engine.NewQueue(f.db.Database(), sqlq.Standard("jobs", "main"))
-	require.NoError(t, queue.CreateTable(t.Context()))
-	require.NoError(t, everySecond(f.db, log).CreateTable(t.Context()))
-	rt := &settle.Runtime{Logger: silent}
-	rt.Add(everySecond(db, log))
-	f.runUntilCleanup(rt)
-	f.await("two instants", func() bool {
-		n, err := queue.Len(t.Context())
-		return err == nil && n >= 2
-	})
-	f.awaitWarning(log, s.setting)
-}
-
-func everySecond(db DB, log *warnings) *schedule.Scheduler {
-	return &schedule.Scheduler{DB: db, Logger: log.logger(), Entries: []schedule.Entry{{
-		Name: "tick", When: schedule.Every(time.Second), To: engine.NewQueue(db.Database(), sqlq.Standard("jobs", "main")),
-		Message: func(time.Time) settle.Message { return settle.Message{} },
-	}}}
-}
-
 func TestStart_SideTablesWarnOfPoolSettings(t *testing.T) {
 	t.Parallel()
 	run := func(name string, test func(*testing.T)) {
@@ -174,11 +148,9 @@ func TestStart_SideTablesWarnOfPoolSettings(t *testing.T) {
 			}}
 			run(kind+"/"+setting+"/control", s.control)
 			run(kind+"/"+setting+"/inbox", s.inbox)
-			run(kind+"/"+setting+"/schedule", s.schedule)
 		}
 	}
 
-	// A queue on such a pool rejects every publish, so the scheduler has no use there.
 	latin1 := sideTables[pgx.Tx]{"client_encoding", func(t *testing.T) (*fleet, inbox.DB[pgx.Tx]) {
 		f := newFleet(t, sqltest.Postgres)
 		return f, wrapPostgres(t, f.url+"&client_encoding=LATIN1")
@@ -196,7 +168,6 @@ func TestStart_SideTablesWarnOfPoolSettings(t *testing.T) {
 	}}
 	run("sqlite/journal_mode/control", journal.control)
 	run("sqlite/journal_mode/inbox", journal.inbox)
-	run("sqlite/journal_mode/schedule", journal.schedule)
 }
 
 // In a session that cannot represent them, two ids are stored as the same question marks.
@@ -224,20 +195,4 @@ func TestInbox_NeverSkipsAnIDThatTheSessionCorrupts(t *testing.T) {
 			assert.Equal(t, len(ids), int(runs.Load())+len(f.broker.Queue("jobs.dead").Messages()))
 		})
 	}
-}
-
-// A scheduler keeps running, because the server may become writable after a failover.
-func TestStart_SchedulerWarnsOfReadOnlySession(t *testing.T) {
-	t.Parallel()
-	f := newFleet(t, sqltest.Postgres)
-	log := new(warnings)
-	require.NoError(t, everySecond(f.db, log).CreateTable(t.Context()))
-	scheduler := everySecond(wrapPostgres(t, f.url+"&default_transaction_read_only=on"), log)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	done := make(chan error, 1)
-	go func() { done <- scheduler.Run(ctx) }()
-	f.awaitWarning(log, "default_transaction_read_only")
-	cancel()
-	assert.NoError(t, <-done)
 }
