@@ -97,6 +97,8 @@ func (g *queueGate) describe() WorkerQueue {
 	q.MaxAttempts, q.TypeAttempts = g.subscription().AttemptLimits()
 	if types != nil {
 		q.TypeAttempts = types()
+	}
+	if q.TypeAttempts != nil {
 		q.Types = slices.AppendSeq([]string{}, maps.Keys(q.TypeAttempts)) // nil would mean any type
 		slices.Sort(q.Types)
 		maps.DeleteFunc(q.TypeAttempts, func(_ string, n int) bool { return n == 0 })
