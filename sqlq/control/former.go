@@ -2,6 +2,8 @@ package control
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"slices"
 )
 
@@ -9,10 +11,10 @@ import (
 // "billing:jobs/emails". Release 6133a07 stored them without the schema, or with the topics as spelled.
 // Up to release 23184211, a queue's row lists that name in Former, and the queue obeys both rows.
 //
-// The first registration or change that concerns a former row copies it to each queue that lists it, and
-// then deletes it. The write that copies also ends the listing, so a queue gets one copy. Until then,
-// readers add the former row themselves, because a consumer may have no write access. A row that is
-// Current belongs to another queue, and is neither copied nor deleted.
+// The first registration or change that concerns a former row copies it to each queue that lists it, ends
+// those listings and deletes it. That is one transaction, which starts again if any of the rows has changed.
+// Until then, readers add the former row themselves, because a consumer may have no write access. A row that
+// is Current belongs to another queue, and is neither copied nor deleted.
 
 // ids returns the ids of the queue's own row and of the rows of its former names.
 func (q *queueState) ids() []string {
@@ -81,30 +83,62 @@ func (c *Control) copyFormer(snap snapshot, q *queueState) (err error) {
 	return err
 }
 
-// migrate copies the rows of names to the queues that list them. It then deletes those rows, except
-// that of keep. snap and all have every queue.
-func (c *Control) migrate(ctx context.Context, snap snapshot, all []queueState, names []text, keep text) error {
-	var deletions []*change
-	for _, name := range names {
-		id := digest(string(name))
-		if snap.rows[id].revision == 0 || slices.ContainsFunc(all, func(q queueState) bool { return q.Name == name && q.Current }) {
+// hasFormerRow reports whether name has a row in snap that is not Current. all has the valid rows of snap.
+func hasFormerRow(snap snapshot, all []queueState, name text) bool {
+	return snap.rows[digest(string(name))].revision != 0 && !slices.ContainsFunc(all, func(q queueState) bool { return q.Name == name && q.Current })
+}
+
+// migrate copies the former rows of a queue to all queues that list them, and deletes those rows. If the queue's
+// own row is a former row, it is one of them. With keep, that row becomes Current instead of being deleted.
+func (c *Control) migrate(ctx context.Context, queue text, keep bool) error {
+	for range maxConflicts {
+		changes, err := c.planMigration(ctx, queue, keep)
+		if err != nil || len(changes) == 0 {
+			return err
+		}
+		if err := c.store.swapAll(ctx, changes); !errors.Is(err, errChanged) {
+			c.poller.wake()
+			return err
+		}
+	}
+	return c.writesDiscarded()
+}
+
+// planMigration reads all queues, and returns the changes that migrate must make.
+func (c *Control) planMigration(ctx context.Context, queue text, keep bool) (changes []*change, _ error) {
+	snap, all, err := c.latestStates(ctx)
+	i := slices.IndexFunc(all, func(q queueState) bool { return q.Name == queue })
+	if err != nil || i < 0 {
+		return nil, err
+	}
+	own := all[i]
+	moves := func(name text) bool {
+		return name == queue && own.isFormer(all) || slices.Contains(own.Former, name) && hasFormerRow(snap, all, name)
+	}
+	for _, q := range all {
+		id := digest(string(q.Name))
+		next := &change{parent: queuesParent, id: id, from: snap.rows[id].revision}
+		switch {
+		case moves(q.Name) && keep && q.Name == queue:
+			q.Current = true
+		case moves(q.Name):
+			changes = append(changes, next) // without a state, it deletes the row
+			continue
+		case slices.ContainsFunc(q.Former, moves):
+			if err := c.copyFormer(snap, &q); err != nil {
+				return nil, err
+			}
+		default:
 			continue
 		}
-		for _, q := range all {
-			if slices.Contains(q.Former, name) {
-				if err := c.update(ctx, string(q.Name), func(q *queueState) error { return c.copyFormer(snap, q) }); err != nil {
-					return err
-				}
-			}
+		document, err := json.Marshal(q)
+		if err != nil {
+			return nil, err
 		}
-		if name != keep {
-			deletions = append(deletions, &change{parent: queuesParent, id: id, from: snap.rows[id].revision})
-		}
+		next.state = string(document)
+		changes = append(changes, next)
 	}
-	if len(deletions) == 0 {
-		return nil
-	}
-	return c.store.swap(ctx, deletions)
+	return changes, nil
 }
 
 // migrateBeforeChange makes sure that a change to a row affects only the queue of that name, and that
@@ -114,13 +148,5 @@ func (c *Control) migrateBeforeChange(ctx context.Context, queue string) error {
 	if err != nil || len(own) == 0 || own[0].Current && len(own[0].Former) == 0 {
 		return err
 	}
-	snap, all, err := c.latestStates(ctx)
-	if err != nil {
-		return err
-	}
-	names := own[0].Former
-	if own[0].isFormer(all) {
-		names = append(names, own[0].Name)
-	}
-	return c.migrate(ctx, snap, all, names, "")
+	return c.migrate(ctx, text(queue), false)
 }

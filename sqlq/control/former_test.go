@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 // These are rows as release 23184211 writes them.
@@ -161,6 +162,40 @@ func TestFormerName_SurvivesConcurrentStarts(t *testing.T) {
 		f.assertState("a:jobs/emails", true, formerLimits)
 		f.assertState("b:jobs/emails", true, formerLimits)
 	})
+}
+
+func TestFormerName_IsNotCopiedFromAnOutdatedRead(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fleet) {
+		f.writeSharedFormerName()
+		f.write("jobs/emails", `{"name":"jobs/emails","known":true}`)
+		changes, err := f.ctl.planMigration(t.Context(), "a:jobs/emails", true)
+		require.NoError(t, err)
+		f.write("jobs/emails", formerRow) // a tool of the release pauses the queue
+
+		require.ErrorIs(t, f.ctl.store.swapAll(t.Context(), changes), errChanged)
+		f.assertState("a:jobs/emails", true, formerLimits)
+		f.assertState("b:jobs/emails", true, formerLimits)
+	})
+}
+
+func TestFormerName_StaysListedIfItCannotBeDeleted(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, sqltest.SQLite)
+	f.writeSharedFormerName()
+	exec := func(statement string) {
+		_, err := f.db.(*sqlite.DB).SQL().ExecContext(t.Context(), statement)
+		require.NoError(t, err)
+	}
+	exec("CREATE TRIGGER keep BEFORE DELETE ON settle_control WHEN OLD.parent = 'queues' BEGIN SELECT RAISE(ABORT, 'no deletion'); END")
+	r := f.startIn("a")
+	assert.True(t, r.Status().SharedPause)
+	assert.Equal(t, []string{"a:jobs/emails", "b:jobs/emails"}, f.names())
+
+	exec("DROP TRIGGER keep")
+	require.NoError(t, f.ctl.Resume(t.Context(), "a:jobs/emails"))
+	f.awaitPauses([]*replica{r}, false)
+	assert.Zero(t, f.row("jobs/emails"))
+	f.assertState("b:jobs/emails", true, formerLimits)
 }
 
 func TestFormerName_AppliesWithoutWriteAccess(t *testing.T) {

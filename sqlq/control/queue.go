@@ -181,6 +181,11 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 		}
 		ctxtime.Sleep(ctx, rand.N(time.Duration(try)*time.Millisecond))
 	}
+	return c.writesDiscarded()
+}
+
+// writesDiscarded returns the error after maxConflicts tries.
+func (c *Control) writesDiscarded() error {
 	return c.store.Reject("Table", fmt.Sprintf("%d consecutive writes changed no row", maxConflicts), "remove any trigger or policy that discards them")
 }
 

@@ -123,13 +123,22 @@ func (r *registration) findFormerNames() {
 	r.former = own.Former
 }
 
-// mark records in q that a runtime consumes the queue, and copies its former rows.
+// mark records in q that a runtime consumes the queue. It lists the former names for [Control.migrate], unless
+// none has a row to copy.
 func (c *Control) mark(r *registration, q *queueState) error {
 	q.assumeFormer(r.former)
 	q.Known = true
 	q.Current = true
 	q.Pending = false
+	if r.needsMigration(q.Former) {
+		return nil
+	}
 	return c.copyFormer(r.snap, q)
+}
+
+// needsMigration reports whether one of the names has a former row.
+func (r *registration) needsMigration(names []text) bool {
+	return slices.ContainsFunc(names, func(name text) bool { return hasFormerRow(r.snap, r.all, name) })
 }
 
 // registered returns the document that the queue's row in the snapshot should have.
@@ -151,12 +160,14 @@ func (c *Control) registerAlone(ctx context.Context, r *registration, plainID st
 	ctx, end := database.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
 	defer end()
 	name := text(r.member.Queue)
-	err = c.migrate(ctx, r.snap, r.all, []text{name}, name) // others can no longer copy the row once it is Current
+	if slices.ContainsFunc(r.all, func(q queueState) bool { return q.Name == name && q.isFormer(r.all) }) {
+		err = c.migrate(ctx, name, true) // others can no longer copy the row once it is Current
+	}
 	if err == nil {
 		err = c.update(ctx, r.member.Queue, func(q *queueState) error { return c.mark(r, q) })
 	}
-	if err == nil {
-		err = c.migrate(ctx, r.snap, r.all, r.former, "")
+	if err == nil && r.needsMigration(r.former) {
+		err = c.migrate(ctx, name, true)
 	}
 	if err != nil && r.isNew {
 		return err

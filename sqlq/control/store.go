@@ -212,9 +212,43 @@ const renewHolder = " SET revision = :to, state = REPLACE(state, :old, :new)," +
 // swap applies, in one transaction, each change whose row still has the expected revision, or else
 // its renewal. After an error it is unknown which were applied.
 func (s *store) swap(ctx context.Context, changes []*change) error {
+	steps, err := s.steps(ctx, changes)
+	if err != nil {
+		return err
+	}
+	pool := s.DB.Durable
+	if s.DB.OneWriter && changes[0].parent != queuesParent {
+		pool = s.DB.DB // a power failure also ends every process that holds a permit
+	}
+	return s.Explain("writing the table", s.DB.Batch(ctx, pool, func() []driver.Step { return steps }))
+}
+
+var errChanged = errors.New("a row has changed since it was read")
+
+// swapAll applies all changes or none. It returns errChanged if a row no longer has the expected revision.
+func (s *store) swapAll(ctx context.Context, changes []*change) error {
+	steps, err := s.steps(ctx, changes)
+	if err != nil {
+		return err
+	}
+	err = database.CommitLimited(ctx, s.DB, func(tx driver.Execer) error {
+		err := tx.Batch(database.StatementContext(ctx, s.DB), steps)
+		if err == nil && slices.ContainsFunc(changes, func(c *change) bool { return !c.applied }) {
+			return errChanged
+		}
+		return err
+	})
+	if errors.Is(err, errChanged) {
+		return err
+	}
+	return s.Explain("writing the table", err)
+}
+
+// steps returns the statements of changes, which set applied when they run.
+func (s *store) steps(ctx context.Context, changes []*change) ([]driver.Step, error) {
 	ref, err := s.ref(ctx)
 	if err != nil {
-		return s.Explain("locating the table", err)
+		return nil, s.Explain("locating the table", err)
 	}
 	slices.SortFunc(changes, func(a, b *change) int { return strings.Compare(a.id, b.id) }) // one lock order
 	const unchanged = " WHERE parent = :parent AND id = :id AND revision = :from"
@@ -241,14 +275,10 @@ func (s *store) swap(ctx context.Context, changes []*change) error {
 			}, &r.applied)
 		}
 		if err != nil {
-			return err
+			return nil, err
 		}
 	}
-	pool := s.DB.Durable
-	if s.DB.OneWriter && changes[0].parent != queuesParent {
-		pool = s.DB.DB // a power failure also ends every process that holds a permit
-	}
-	return s.Explain("writing the table", s.DB.Batch(ctx, pool, func() []driver.Step { return steps }))
+	return steps, nil
 }
 
 // sweep deletes expired rows of a queue, which killed processes and refilled buckets leave behind.
