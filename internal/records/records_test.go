@@ -68,7 +68,7 @@ func TestRead_EncodingsAndLineEndings(t *testing.T) {
 }
 
 func TestRead_PlainLinesAreUnchanged(t *testing.T) {
-	want := []string{"  indented ", "[INFO] started", "[2026-01-02 03:04] x", "{name}", "{'a': 1}", "a,b,c", "caf\xe9", "caf\uFFFD", `"open`, "7", "[1,2]"}
+	want := []string{"  indented ", "[INFO] started", "[2026-01-02 03:04] x", "{name}", "{'a': 1}", "a,b,c", "caf\xe9", `"open`, "7", "[1,2]", "caf\uFFFD"}
 	for _, format := range []Format{Auto, Lines} {
 		bodies, _, err := collect(strings.NewReader(strings.Join(want, "\n")), Options{Format: format})
 		require.NoError(t, err)
@@ -147,14 +147,15 @@ func TestRead_RejectsOtherEncodingsInEveryFormat(t *testing.T) {
 	const two = "\"one\"\n\"two😀\"\n"
 	marked := inUTF16(binary.LittleEndian, "\uFEFF"+two)
 	for input, want := range map[string]string{
-		inUTF16(binary.BigEndian, two):             "UTF-16 without a byte order mark",
-		inUTF16(binary.LittleEndian, two):          "UTF-16 without a byte order mark",
-		inUTF32(binary.LittleEndian, "\uFEFF"+two): "UTF-32",
-		inUTF32(binary.BigEndian, "\uFEFF"+two):    "UTF-32",
-		strings.ReplaceAll(two, "\n", "\r"):        "LF or CRLF",
-		marked[:len(marked)-1]:                     "truncated UTF-16",
-		marked[:len(marked)-6]:                     "truncated UTF-16", // between two surrogates
-		"\x1f\x8b\x08\x00\n\x00":                   "compressed",
+		inUTF16(binary.BigEndian, two):                  "UTF-16 without a byte order mark",
+		inUTF16(binary.LittleEndian, two):               "UTF-16 without a byte order mark",
+		inUTF32(binary.LittleEndian, "\uFEFF"+two):      "UTF-32",
+		inUTF32(binary.BigEndian, "\uFEFF"+two):         "UTF-32",
+		strings.ReplaceAll(two, "\n", "\r"):             "LF or CRLF",
+		marked[:len(marked)-6] + marked[len(marked)-4:]: "invalid or truncated UTF-16", // an unpaired surrogate
+		marked[:len(marked)-1]:                          "truncated UTF-16",
+		marked[:len(marked)-6]:                          "truncated UTF-16", // between two surrogates
+		"\x1f\x8b\x08\x00\n\x00":                        "compressed",
 	} {
 		for _, format := range []Format{Auto, Lines, JSONLines, JSON} {
 			_, _, err := collect(strings.NewReader(input), Options{Format: format})

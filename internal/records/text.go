@@ -15,33 +15,44 @@ import (
 type text struct {
 	reader  *bufio.Reader
 	options Options
-	line    int // the number of the current line
+	utf16   bool // the input is converted
+	line    int  // the number of the current line
 	err     error
 }
 
 func newText(r io.Reader, o Options) *text {
-	return &text{reader: bufio.NewReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop))), options: o}
+	t := &text{reader: bufio.NewReader(r), options: o}
+	mark, err := t.reader.Peek(2)
+	if !errors.Is(err, io.EOF) {
+		t.err = err
+	}
+	if t.utf16 = string(mark) == "\xff\xfe" || string(mark) == "\xfe\xff"; t.utf16 {
+		t.reader = bufio.NewReader(transform.NewReader(t.reader, unicode.BOMOverride(transform.Nop)))
+	}
+	return t
 }
 
 // next returns the next line. After false, t.err is the reason, or nil at the end of the input.
 func (t *text) next() ([]byte, bool) {
+	if t.err != nil {
+		return nil, false
+	}
 	t.line++
 	raw, err := t.readLine()
-	line := bytes.TrimRight(raw, "\r\n")
+	line := bytes.TrimLeft(bytes.TrimRight(raw, "\r\n"), "\uFEFF") // concatenated files have a mark on later lines too
 	switch nul := bytes.IndexByte(line, 0); {
 	case err != nil && !errors.Is(err, io.EOF):
 		t.err = err
 	case nul == 0, nul > 0 && t.options.Format != Lines:
 		t.err = &Error{t.line, "NUL byte: the input is compressed, binary, UTF-32, or UTF-16 without a byte order mark", "save it as UTF-8 text"}
-	case bytes.HasSuffix(raw, []byte("\uFFFD")): // what the decoder makes of half a character
-		t.err = &Error{t.line, "truncated UTF-16: the input ends in U+FFFD", "copy the file again, or end it with a line break if it is complete"}
+	case t.utf16 && bytes.Contains(line, []byte("\uFFFD")): // what the decoder makes of half a character
+		t.err = &Error{t.line, "invalid or truncated UTF-16", "copy the file again, or save it as UTF-8"}
 	case bytes.ContainsRune(line, '\r'):
 		t.err = &Error{t.line, "carriage return (CR) without a line feed", "save the file with LF or CRLF line endings"}
 	case string(line) == "\x1a": // the end-of-file mark of DOS tools
 		line = nil
 	}
-	// Concatenated files have a byte order mark on later lines too.
-	return bytes.TrimLeft(line, "\uFEFF"), len(raw) > 0 && t.err == nil
+	return line, len(raw) > 0 && t.err == nil
 }
 
 // readLine returns a line with its ending. It collects pieces, because a buffer that grows to the limit
