@@ -30,7 +30,7 @@ func migrationText(t *testing.T, pattern string) string {
 func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 	t.Chdir(t.TempDir())
 	files := initFiles(t, "-tables", "all", "-baseline")
-	assert.Len(t, files, 2*11)
+	assert.Len(t, files, 2*10)
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
@@ -44,6 +44,7 @@ func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 	require.NoError(t, err)
 	assert.Empty(t, missing)
 	assert.NotContains(t, migrationText(t, "*_jobs_baseline_v16.up.sql"), `"jobs_claim"`)
+	assert.Contains(t, migrationText(t, "*_stored_schedules_baseline_v23.up.sql"), "CREATE TABLE")
 
 	assert.Empty(t, initFiles(t, "-tables", "all", "-baseline"))
 	assert.Empty(t, initFiles(t, "-tables", "all"))
