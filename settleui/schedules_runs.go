@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -129,7 +130,7 @@ type runLookup struct {
 func (x *scheduleQueues) lookupKey(jobs sqlq.Browser) groupKey {
 	group := jobs.Table().GroupValue
 	deadLetter := x.subscribed[keyOfGroup(jobs, group)].deadLetter
-	if group != "" && !strings.HasPrefix(deadLetter, "table:") {
+	if group != "" && !strings.HasPrefix(deadLetter, tableprefix.DeadLetter) {
 		deadLetter = ""
 	}
 	return keyOfGroup(jobs, deadLetter)
