@@ -256,7 +256,7 @@ func (f fixture) testOutbox(t *testing.T) {
 		bodies = append(bodies, string(letter.Message.Body))
 	}
 	require.ElementsMatch(t, []string{"set-aside", "dead"}, bodies)
-	_, err = box.SendAgain(ctx, ids...)
+	_, err = box.Redrive(ctx, ids...)
 	require.NoError(t, err)
 
 	var sent log

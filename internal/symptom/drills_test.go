@@ -242,7 +242,7 @@ var incidents = []drill{
 		box := s.relay()
 		s.onBreak = func() { require.NoError(s.t, box.Publisher().Publish(s.t.Context(), charge)) }
 		s.onRepair = func() {
-			_, err := box.SendAgain(s.t.Context())
+			_, err := box.Redrive(s.t.Context())
 			require.NoError(s.t, err)
 		}
 	}},

@@ -70,13 +70,13 @@ func (b *Box) Count(ctx context.Context) (Counts, error) {
 	return c, b.explain("counting records", err)
 }
 
-// SendAgain redrives the dead-lettered records with the given ids, or all that the relay set aside
+// Redrive requeues the dead-lettered records with the given ids, or all that the relay set aside
 // if there are no ids. It returns their number. The records start again behind the current backlog,
 // and no longer expire.
 //
 // With ids, it also accepts records that a consumer dead-lettered. If such a message is redriven at
 // the broker too, only one of the copies is handled.
-func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error) {
+func (b *Box) Redrive(ctx context.Context, ids ...string) (n int64, err error) {
 	t, err := b.open(ctx, b.db.DB)
 	if err != nil {
 		return 0, err

@@ -203,7 +203,7 @@ func (f *hookedRows) Close() error {
 	return err
 }
 
-// SendAgain runs between the SELECT and the DELETE, first of deadletter.Delete and then of Purge.
+// Redrive runs between the SELECT and the DELETE, first of deadletter.Delete and then of Purge.
 // The record must survive both.
 func TestDelete_KeepsConcurrentlyResentRecord(t *testing.T) {
 	t.Parallel()
@@ -214,7 +214,7 @@ func TestDelete_KeepsConcurrentlyResentRecord(t *testing.T) {
 			box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errBroken) })(t.Context(), d)
 		}
 		again := func() {
-			n, err := box.SendAgain(t.Context(), id)
+			n, err := box.Redrive(t.Context(), id)
 			assert.NoError(t, err)
 			assert.EqualValues(t, 1, n)
 		}

@@ -258,7 +258,7 @@ func TestRelay_DeadLettersRecordHiddenByRowSecurity(t *testing.T) {
 	assert.Contains(t, aside[0].Cause, "row level security")
 
 	db.exec(t, "ALTER TABLE outbox DISABLE ROW LEVEL SECURITY")
-	_, err = box.SendAgain(t.Context())
+	_, err = box.Redrive(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, []string{"seen", "hidden"}, bodies(p.await(t, 2)))
 }

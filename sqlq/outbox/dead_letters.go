@@ -17,7 +17,7 @@ import (
 )
 
 // DeadLetters returns the records that the relay or a consumer dead-lettered, for use with package
-// deadletter. A dead letter's ID is the record's id. A redrive works like [Box.SendAgain] and
+// deadletter. A dead letter's ID is the record's id. A redrive works like [Box.Redrive] and
 // cannot change the destination. Deleting a dead letter deletes the record.
 func (b *Box) DeadLetters() deadletter.Queue { return deadletter.Guard(deadLetters{b}, "") }
 
@@ -105,7 +105,7 @@ func (d deadLetters) sendBack(ctx context.Context, l *deadletter.Letter, to stri
 	if l.To != to {
 		return settle.Permanent(fmt.Errorf("%s: record %s has the destination %q and cannot be redriven to %q; record a new message instead", d.Box.name, l.ID, to, l.To))
 	}
-	n, err := d.SendAgain(ctx, l.ID)
+	n, err := d.Redrive(ctx, l.ID)
 	return d.changed(n, err, l.ID)
 }
 

@@ -30,7 +30,7 @@ func TestRelay_DistinguishesNilFromEmptyBody(t *testing.T) {
 			assert.Empty(t, l.Message.Headers)
 		}
 
-		_, err = box.SendAgain(t.Context())
+		_, err = box.Redrive(t.Context())
 		require.NoError(t, err)
 		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})

@@ -121,17 +121,17 @@ func TestMiddleware_MarksByOutcome(t *testing.T) {
 	})
 }
 
-// A dead letter can be redriven at the broker or with SendAgain. If both happen, it is handled
+// A dead letter can be redriven at the broker or with Redrive. If both happen, it is handled
 // once.
-func TestSendAgain_RedrivesDeadLetter(t *testing.T) {
+func TestRedrive_AcceptsAConsumersDeadLetter(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		d := sentOne(t, db, box)
 		box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errBroken) })(context.Background(), d)
-		n, err := box.SendAgain(context.Background())
+		n, err := box.Redrive(context.Background())
 		require.NoError(t, err)
-		assert.Zero(t, n, "without ids, SendAgain ignores records that a handler dead-lettered")
-		n, err = box.SendAgain(context.Background(), d.Headers.Get(outbox.DefaultHeader))
+		assert.Zero(t, n, "without ids, Redrive ignores records that a handler dead-lettered")
+		n, err = box.Redrive(context.Background(), d.Headers.Get(outbox.DefaultHeader))
 		require.NoError(t, err)
 		assert.EqualValues(t, 1, n)
 		p := &fakePublisher{}

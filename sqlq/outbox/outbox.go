@@ -42,7 +42,7 @@
 // relays. A record that is resent or dead-lettered does not hold up later ones.
 //
 // A record that cannot be sent, or is never marked, is dead-lettered. This package calls that "set
-// aside"; see [Box.DeadLetters] and [Box.SendAgain].
+// aside"; see [Box.DeadLetters] and [Box.Redrive].
 //
 // # Tables
 //

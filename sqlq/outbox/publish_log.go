@@ -42,7 +42,7 @@ func (s *session) reportFailures(records []*record) {
 		}
 		var attrs []slog.Attr
 		if t.first.verdict.Action == settle.ActionDeadLetter {
-			attrs = append(attrs, slog.String("hint", "fix the cause, then redrive them with settle dead redrive, the web UI or Box.SendAgain"))
+			attrs = append(attrs, slog.String("hint", "fix the cause, then redrive them with settle dead redrive, the web UI or Box.Redrive"))
 		}
 		s.Box.log.report(t.level, t.what, t.n, t.first.idText, t.first.verdict.Cause, attrs...)
 		if v.Outage {

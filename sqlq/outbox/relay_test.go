@@ -202,11 +202,11 @@ func TestRelay_DeadLettersPermanentFailureImmediately(t *testing.T) {
 		p.mu.Lock()
 		p.answer = nil
 		p.mu.Unlock()
-		n, err := box.SendAgain(context.Background(), aside[1].ID)
+		n, err := box.Redrive(context.Background(), aside[1].ID)
 		require.NoError(t, err)
 		assert.EqualValues(t, 1, n)
 		assert.Equal(t, "lost", string(p.await(t, 3)[2].Body))
-		n, err = box.SendAgain(context.Background())
+		n, err = box.Redrive(context.Background())
 		require.NoError(t, err)
 		assert.EqualValues(t, 1, n)
 		assert.Equal(t, "large", string(p.await(t, 4)[3].Body))

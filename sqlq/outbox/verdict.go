@@ -70,7 +70,7 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 // deadLetter sets the verdict of a record that is not sent again.
 func (s *session) deadLetter(r *record, reason error) {
 	if errors.Is(reason, settle.ErrUnroutable) {
-		reason = fmt.Errorf("%w; declare the destination, then call SendAgain", reason)
+		reason = fmt.Errorf("%w; declare the destination, then call Box.Redrive", reason)
 	}
 	r.verdict = settle.Verdict{Action: settle.ActionDeadLetter, Cause: reason}
 	s.Box.emit(Event{Kind: EventDeadLettered, Record: r.idText, Sends: r.d.Attempt - 1, Err: reason})

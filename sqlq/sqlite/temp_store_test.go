@@ -178,7 +178,7 @@ func TestNoTempDir_OutboxIsRedrivenInParts(t *testing.T) {
 		box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{})
 		require.NoError(t, box.CreateTable(t.Context()))
 		insertNumbered(t, db, records, "outbox_relay (id, state)", "i, 'set aside'")
-		n, err := box.SendAgain(t.Context())
+		n, err := box.Redrive(t.Context())
 		require.NoError(t, err)
 		assert.EqualValues(t, records, n)
 		counts, err := box.Count(t.Context())
