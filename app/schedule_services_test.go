@@ -1,6 +1,7 @@
 package app_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/schedule"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -83,6 +85,60 @@ func TestSchedule_GivesEachServiceAllRunsOfASharedName(t *testing.T) {
 			assert.Equal(t, 6, countJobs(t, db, "billing")+countJobs(t, db, "invoices"))
 		})
 	}
+}
+
+// region has no encoding for its zero value.
+type region string
+
+func (r region) MarshalText() ([]byte, error) {
+	if r == "" {
+		return nil, errors.New("no region")
+	}
+	return []byte(r), nil
+}
+
+func TestSchedule_SeparatesServicesWhoseZeroArgumentsAreInvalid(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := openSQLite(t)
+		for _, name := range []string{"shop", "billing"} {
+			a, _ := migrated(t, db, app.Config{})
+			cleanup := job.Define[region](name).Periodic(func(time.Time) region { return "eu" })
+			a.Schedule("cleanup", schedule.Every(period), a.EnqueueOnly(name), cleanup)
+			start(t, a.Run)
+		}
+		time.Sleep(2*period + time.Second)
+		assert.Equal(t, 2, countJobs(t, db, "shop"))
+		assert.Equal(t, 2, countJobs(t, db, "billing"))
+	})
+}
+
+func TestSchedule_SeparatesServicesThatShareAnOutbox(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := openSQLite(t)
+		box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: sqltest.Quiet})
+		require.NoError(t, box.CreateTable(t.Context()))
+		scheduler := func(destination, jobType string) *schedule.Scheduler {
+			return &schedule.Scheduler{DB: db, Logger: sqltest.Quiet, Entries: []schedule.Entry{{
+				Name: "cleanup", When: schedule.Every(period), To: box, Message: job.Define[string](jobType).Periodic(nil, job.To(destination)),
+			}}}
+		}
+		require.NoError(t, scheduler("shop", "x").CreateTable(t.Context()))
+		// Each service also has a deploy in progress.
+		for _, v := range [][2]string{{"shop", "x"}, {"billing", "y"}, {"shop", "x2"}, {"invoices", "y"}} {
+			start(t, scheduler(v[0], v[1]).Run)
+			time.Sleep(time.Second)
+		}
+		time.Sleep(2 * period)
+		records := func() int { return sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox") }
+		assert.Equal(t, 4, records())
+
+		require.NoError(t, scheduler("billing", "y").Pause(t.Context(), "cleanup"))
+		time.Sleep(period)
+		assert.Equal(t, 5, records())
+		shop, err := scheduler("shop", "x").Status(t.Context())
+		require.NoError(t, err)
+		assert.False(t, shop[0].Paused, "a scheduler that does not run finds its own service")
+	})
 }
 
 func TestSchedule_PublishesEachInstantOnceInADeploy(t *testing.T) {

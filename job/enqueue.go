@@ -101,7 +101,7 @@ func (t *Type[T]) Message(args T, options ...Option) (m settle.Message, err erro
 // message builds a job that is due at from, unless an option delays it.
 func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Message, err error) {
 	m = settle.Message{Type: t.name, ContentType: t.contentType}
-	if m.Body, err = t.encode(args); err != nil {
+	if m.Body, err = t.encode(args); err != nil && !periodic.IsSample(from) { // a sample's zero T may be invalid
 		return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: cannot encode %T: %w", t.name, args, err))
 	}
 	if err := applyOptions(&m, from, t.defaults, options); err != nil {
@@ -120,7 +120,7 @@ func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Me
 func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at time.Time) settle.Message {
 	return func(at time.Time) settle.Message {
 		var v T
-		if args != nil && at != periodic.Sample {
+		if args != nil && !periodic.IsSample(at) {
 			v = args(at)
 		}
 		m, err := t.message(v, at, options)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
@@ -18,7 +19,8 @@ import (
 // Add affects only this process, and must be repeated after a restart. An entry that has run before
 // continues from its last instant, so Missed applies to the instants since then.
 func (s *Scheduler) Add(entries ...Entry) error {
-	if err := s.checkRuns(entries); err != nil {
+	var samples sync.Map // those of a rejected call must not apply to other entries of the same names
+	if err := s.checkRuns(entries, &samples); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -31,6 +33,9 @@ func (s *Scheduler) Add(entries ...Entry) error {
 		if s.index(e.Name) >= 0 {
 			return checked.table.Reject("Add", fmt.Sprintf("duplicate entry name %q", e.Name), "use another name, or call Remove first")
 		}
+	}
+	for name, found := range samples.Range {
+		s.samples.Store(name, found)
 	}
 	s.Entries = slices.Concat(s.Entries, entries)
 	s.changed = true
@@ -56,7 +61,7 @@ func (s *Scheduler) Remove(ctx context.Context, name string) error {
 	var removed []*entryState
 	s.mu.Lock()
 	if i := s.index(name); i >= 0 {
-		s.jobTypes.Delete(s.Entries[i].Name)
+		s.samples.Delete(s.Entries[i].Name)
 		s.Entries = slices.Delete(slices.Clone(s.Entries), i, i+1)
 		s.changed = true
 		for _, r := range s.runners {
@@ -86,7 +91,7 @@ func (s *Scheduler) join() (r *runner, err error) {
 	s.mu.Lock()
 	entries := s.Entries
 	s.mu.Unlock()
-	if err := s.checkRuns(entries); err != nil {
+	if err := s.checkRuns(entries, &s.samples); err != nil {
 		return nil, err
 	}
 	s.mu.Lock()

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/periodic"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -32,7 +33,7 @@ func TestScheduler_AddsAndRemovesEntriesWhileRunning(t *testing.T) {
 	building := make(chan struct{}, 100)
 	proceed := make(chan struct{})
 	entry := Entry{Name: "report", When: Every(time.Second), To: jobs, Message: func(at time.Time) settle.Message {
-		if !at.IsZero() {
+		if !periodic.IsSample(at) {
 			building <- struct{}{}
 			<-proceed
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -17,33 +18,55 @@ import (
 // other entries, and is reported once it runs.
 const sampleTimeout = time.Second
 
-// checkRuns validates entries, calls their Message, and notes their job types. The caller must not hold mu.
-func (s *Scheduler) checkRuns(entries []Entry) error {
+// sample is what a message of an entry shows about the service that runs it.
+type sample struct{ jobType, destination string }
+
+// checkRuns validates entries, and adds to samples by name. The caller must not hold mu.
+func (s *Scheduler) checkRuns(entries []Entry, samples *sync.Map) error {
 	r, err := s.settingsWith(entries)
 	if err != nil {
 		return err
 	}
 	for i, e := range entries {
-		result := make(chan error, 1)
-		go func() {
-			result <- panics.Call(e.Name, func() error {
-				if err := checkStep(e.When); err != nil {
-					return err
-				}
-				sample := e.Message(periodic.Sample)
-				s.jobTypes.Store(e.Name, sample.Type)
-				return e.checkUniqueFor(sample.Unique, time.Now())
-			})
-		}()
-		select {
-		case err := <-result:
-			if invalid, ok := errors.AsType[*FieldError](err); ok { // a panic is reported at each run
-				return r.table.Reject(fmt.Sprintf("Entries[%d].%s", i, invalid.Field), fmt.Sprintf("entry %q: %s", e.Name, invalid.Reason), invalid.Fix)
-			}
-		case <-time.After(sampleTimeout):
+		if invalid, ok := errors.AsType[*FieldError](e.check(samples)); ok { // a panic is reported at each run
+			return r.table.Reject(fmt.Sprintf("Entries[%d].%s", i, invalid.Field), fmt.Sprintf("entry %q: %s", e.Name, invalid.Reason), invalid.Fix)
 		}
 	}
 	return nil
+}
+
+// check calls the entry's Message, and stores the sample of a valid entry. It does nothing if that exists.
+func (e Entry) check(samples *sync.Map) error {
+	if _, checked := samples.Load(e.Name); checked {
+		return nil
+	}
+	result := make(chan error, 1)
+	go func() {
+		result <- panics.Call(e.Name, func() error {
+			if err := checkStep(e.When); err != nil {
+				return err
+			}
+			m := e.Message(periodic.Sample())
+			if err := e.checkUniqueFor(m.Unique, time.Now()); err != nil {
+				return err
+			}
+			samples.Store(e.Name, sample{m.Type, m.To})
+			return nil
+		})
+	}()
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(sampleTimeout):
+		return nil
+	}
+}
+
+// sampleOf returns the sample of an entry, or zero if its Message has failed or was not checked.
+func (r *runner) sampleOf(p *entryState) sample {
+	stored, _ := r.samples.Load(p.givenName())
+	found, _ := stored.(sample)
+	return found
 }
 
 // checkUniqueFor returns a [*FieldError] if the entry's jobs have a fixed key that outlasts an instant.

@@ -86,3 +86,18 @@ func TestScheduler_RejectsEntriesThatWouldLoseRuns(t *testing.T) {
 		}
 	})
 }
+
+func TestScheduler_ChecksAMessageOnceAtTheCurrentTime(t *testing.T) {
+	db := openFile(t)
+	synctest.Test(t, func(t *testing.T) {
+		var calls []time.Time
+		s := &Scheduler{DB: db}
+		require.NoError(t, s.Add(Entry{Name: "a", When: hourly, To: new(lateBroker), Message: func(at time.Time) settle.Message {
+			calls = append(calls, at.UTC())
+			return stamped(at)
+		}}))
+		_, err := s.join()
+		require.NoError(t, err)
+		assert.Equal(t, []time.Time{time.Now().UTC()}, calls)
+	})
+}

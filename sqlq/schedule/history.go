@@ -65,7 +65,7 @@ func (s *Scheduler) History(ctx context.Context, tables ...sqlq.Browser) (map[st
 		return nil, r.table.Explain("reading the table", err)
 	}
 	reader := historyReader{runner: r, rows: indexRows(rows), described: make(map[settle.Place]string)}
-	adoptSuffixes(r.entries, reader.rows)
+	r.adoptSuffixes(r.entries, reader.rows)
 	all, err := reader.read(ctx, tables)
 	return all, r.table.Explain("locating a queue table", err)
 }

@@ -40,7 +40,7 @@ func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err erro
 		return nil, err
 	}
 	index := indexRows(rows)
-	adoptSuffixes(r.entries, index)
+	r.adoptSuffixes(r.entries, index)
 	defined := make(map[string]*entryState)
 	for _, p := range r.entries {
 		defined[p.id] = p

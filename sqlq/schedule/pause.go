@@ -190,7 +190,7 @@ func (r *runner) findNamed(ctx context.Context, name string) (found namedRows, e
 	found.pauseID = pauseRow(escape(name + separator))
 	if i := slices.IndexFunc(r.entries, func(p *entryState) bool { return escape(p.givenName()) == escape(name) }); i >= 0 {
 		found.defined = r.entries[i]
-		adoptSuffixes(r.entries[i:i+1], indexRows(found.all))
+		r.adoptSuffixes(r.entries[i:i+1], indexRows(found.all))
 		found.pauseID = pauseRow(found.defined.id)
 	}
 	found.pause = found.all[found.pauseID]

@@ -29,12 +29,12 @@ type runner struct {
 	StartTimeout time.Duration
 	Logger       *slog.Logger
 
-	table    table.Table
-	mu       *sync.Mutex // Scheduler.mu; guards entries
-	jobTypes *sync.Map   // Scheduler.jobTypes
-	entries  []*entryState
-	wake     chan struct{}                            // signalled when an entry is added
-	clock    func(context.Context) (time.Time, error) // reads the database's clock
+	table   table.Table
+	mu      *sync.Mutex // Scheduler.mu; guards entries
+	samples *sync.Map   // Scheduler.samples
+	entries []*entryState
+	wake    chan struct{}                            // signalled when an entry is added
+	clock   func(context.Context) (time.Time, error) // reads the database's clock
 	// lockTimeout limits the wait for an entry's row lock, and the checks at start.
 	lockTimeout time.Duration
 	// pollWait is how long a poll waits for its entries. Slower entries continue in the background, and
@@ -53,15 +53,14 @@ type runner struct {
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed, ranOnStart, withoutIDs, target and the errorThrottle. Name, id, jobType, suffix and startedAt are final
+// parsed, ranOnStart, withoutIDs, target and the errorThrottle. Name, id, suffix and startedAt are final
 // once it has been polled.
 type entryState struct {
 	Entry
-	id      string          // the key of its row
-	jobType string          // the trait of its messages' Type; empty if that is unknown
-	suffix  string          // the end of Name that separates it from another service's entry; usually empty
-	failed  int             // consecutive failed polls
-	parsed  map[string]When // the parsed spellings of its siblings
+	id     string          // the key of its row
+	suffix string          // the end of Name that separates it from another service's entry; usually empty
+	failed int             // consecutive failed polls
+	parsed map[string]When // the parsed spellings of its siblings
 	errorThrottle
 	failure atomic.Pointer[error] // the error of its last poll, or nil
 	busy    atomic.Bool           // it is running, possibly since an earlier poll

@@ -76,8 +76,8 @@ type Entry struct {
 	// job is waiting or running. Skipped instants are logged, at most once an hour.
 	//
 	// Add and Run reject a fixed key whose Unique.For lasts until the next instant, except that of
-	// job.UniquePer. To find one, they call Message with a zero time, and with future instants if that
-	// message has such a key. They discard these messages.
+	// job.UniquePer. To find one and to learn the job's type, the first of them calls Message with the
+	// current time, and with future instants if that message has such a key. These messages are discarded.
 	Message func(at time.Time) settle.Message
 	// Missed selects what happens to instants that were missed. The default is MissedLast.
 	Missed Missed
@@ -114,7 +114,7 @@ type Scheduler struct {
 	runners []*runner  // one for each call of Serve; their entries match Entries
 	changed bool       // Add or Remove has changed Entries
 
-	jobTypes sync.Map // from an entry's name to the Type of its messages
+	samples sync.Map // from an entry's name to its sample
 }
 
 const (
@@ -135,7 +135,7 @@ func (s *Scheduler) settings() (*runner, error) {
 func (s *Scheduler) settingsWith(entries []Entry) (*runner, error) {
 	r := &runner{
 		Table: cmp.Or(s.Table, defaultTable), StartTimeout: cmp.Or(s.StartTimeout, defaultStart), Logger: logs.OrInherited(s.Logger),
-		mu: &s.mu, jobTypes: &s.jobTypes, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait,
+		mu: &s.mu, samples: &s.samples, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait,
 		tokens: make(chan struct{}, maxConcurrent), wake: make(chan struct{}, 1), report: func(error) {},
 	}
 	r.table = table.Table{Schema: s.TableSchema, Name: r.Table, Source: s.Name(), Kind: "schedule", Columns: []string{"entry", "last_at"}}

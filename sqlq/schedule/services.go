@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -74,12 +75,22 @@ func queueTrait(name string) string { return digest("queue " + name)[:traitLengt
 
 func typeTrait(name string) string { return digest("type " + name)[:traitLength] }
 
-// targetTrait is the same for all custom targets, which cannot be compared.
-func targetTrait(to Target) string {
-	if located, ok := to.(interface{ Place() settle.Place }); ok {
-		return queueTrait(located.Place().ControlName())
+// targetTrait identifies an entry's queue. Several services can share an outbox, and custom targets cannot be
+// compared, so for both it includes the destination of the messages.
+func (r *runner) targetTrait(p *entryState) string {
+	var name string
+	if located, ok := p.To.(interface{ Place() settle.Place }); ok {
+		name = located.Place().ControlName()
 	}
-	return queueTrait("")
+	if to := r.sampleOf(p).destination; to != "" && !isQueueTable(p.To) {
+		name += " to " + to
+	}
+	return queueTrait(name)
+}
+
+func isQueueTable(to Target) bool {
+	_, ok := to.(sqlq.Queue)
+	return ok
 }
 
 // givenName returns the entry's name without the suffix of its service.
@@ -96,10 +107,17 @@ func (e Entry) under(suffix string) (Entry, string) {
 
 // adoptSuffixes gives each entry the suffix of the service that has claimed its name and target. The entries
 // must not have been polled yet. An entry keeps a suffix that it has.
-func adoptSuffixes(entries []*entryState, rows rowIndex) {
+func (r *runner) adoptSuffixes(entries []*entryState, rows rowIndex) {
 	for _, p := range entries {
 		claims := rows.claims(p.Name)
-		if i := slices.IndexFunc(claims, func(c claim) bool { return c.traits[0] == targetTrait(p.To) }); i >= 0 && p.suffix == "" {
+		if p.suffix != "" || !slices.ContainsFunc(claims, func(c claim) bool { return c.suffix != "" }) {
+			continue
+		}
+		if !r.polling && !isQueueTable(p.To) {
+			_ = p.check(r.samples) // for its destination; Run reports an invalid entry
+		}
+		target := r.targetTrait(p)
+		if i := slices.IndexFunc(claims, func(c claim) bool { return c.traits[0] == target }); i >= 0 {
 			p.Entry, p.suffix = p.under(claims[i].suffix)
 			p.id = idOf(&p.Entry)
 		}
@@ -145,7 +163,7 @@ func (r *runner) claimNames(ctx context.Context, entries []*entryState, rows row
 		}
 		rows = indexRows(all)
 	}
-	adoptSuffixes(fresh, rows)
+	r.adoptSuffixes(fresh, rows)
 	for _, p := range fresh {
 		p.startedAt = now
 		if p.suffix != "" {
@@ -172,11 +190,8 @@ func (r *runner) newClaimant(ctx context.Context, entries []*entryState) *claima
 	})
 	var entryTypes []string
 	for _, p := range entries {
-		if name, sampled := r.jobTypes.Load(p.Name); sampled && name != "" {
-			p.jobType = typeTrait(name.(string))
-		}
-		if p.jobType != "" {
-			entryTypes = append(entryTypes, p.jobType)
+		if jobType := r.sampleOf(p).jobType; jobType != "" {
+			entryTypes = append(entryTypes, typeTrait(jobType))
 		}
 	}
 	for _, sub := range rt.Subscriptions() {
@@ -200,10 +215,11 @@ func (r *runner) newClaimant(ctx context.Context, entries []*entryState) *claima
 // rowsFor returns the rows that claim an entry's name, or none if they exist. An entry without a job type claims
 // nothing, because it cannot be told from a version with another queue.
 func (c *claimant) rowsFor(ctx context.Context, p *entryState, rows rowIndex, now time.Time) [][]any {
-	if p.jobType == "" {
+	jobType := c.sampleOf(p).jobType
+	if jobType == "" {
 		return nil
 	}
-	traits := slices.Concat([]string{targetTrait(p.To), p.jobType}, c.shared)
+	traits := slices.Concat([]string{c.targetTrait(p), typeTrait(jobType)}, c.shared)
 	claims := rows.claims(p.Name)
 	related := func(other claim) bool {
 		return slices.ContainsFunc(other.traits, func(trait string) bool { return trait == traits[0] || c.known[trait] })

@@ -66,7 +66,7 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 		return nil, r.table.Explain("reading the table", err)
 	}
 	index := indexRows(rows)
-	adoptSuffixes(r.entries, index)
+	r.adoptSuffixes(r.entries, index)
 	entries := r.entries
 	s.mu.Lock()
 	changed := s.changed
