@@ -25,7 +25,8 @@ import (
 )
 
 // This file has the SQL. The table holds JSON documents that are changed by compare-and-swap, so no
-// lock is held while a process computes, and a frozen process blocks no other.
+// lock is held while a process computes, and a frozen process blocks no other. The exception is
+// swapAll, whose transaction lasts until the client commits or the server ends it.
 //
 // A row whose parent is queuesParent is the queueState of one queue. Rows under workersParent,
 // historyParent, sourcesParent, usesParent and problemsParent hold reports.

@@ -6,13 +6,15 @@ import (
 )
 
 // This file combines the waiting records into calls of the publisher. A chain is the records of one key, of
-// which only the first may be sent. A call is late once it has run for [Patience].
+// which only the first may be sent. A call is late once it has run for [Patience]. The package comment
+// defines a destination's window, and when it is sick.
 //
 // The rules:
 //
 //  1. Records share a call only if they are in the same group; see groupOf.
-//  2. A call has at most Batch records and Bytes bytes.
-//  3. A destination has at most its window of records and Lanes calls in flight; see admits.
+//  2. A call has at most Batch records and Bytes bytes. A larger record has a call to itself.
+//  3. A destination has at most its window of records and Lanes calls in flight. One further record may
+//     test a destination whose calls are all mixed, and one of them late; see admits.
 //  4. An ordered group has one call at a time, unless that call is late.
 //
 // For example, with Separate and Share, a batch has a1 and a2 for the queue A, b1 for B, and k1 with a key for A.
