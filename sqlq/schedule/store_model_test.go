@@ -113,17 +113,19 @@ func (s *modelSchedule) follow(old *modelSchedule, now time.Time) {
 		return
 	}
 	s.owed, s.counted = old.owed, old.counted
-	reached := now.Add(-old.offset)
+	reached := now.Add(-min(old.offset, s.offset))
 	ends := !s.put.End.Equal(old.put.End) && (s.endsBefore(reached) || old.endsBefore(reached))
 	if ends || s.times.period != old.times.period || !s.put.Start.Equal(old.put.Start) {
-		s.owed = slices.DeleteFunc(s.owed, func(at time.Time) bool { return at.After(reached) || s.endsBefore(at) || old.endsBefore(at) })
+		previous := *old
+		previous.count(reached.Add(old.offset))
+		s.owed = slices.DeleteFunc(previous.owed, func(at time.Time) bool { return at.After(reached) || s.endsBefore(at) || old.endsBefore(at) })
 		s.counted = later(reached, s.last)
 		if s.missed != MissedAll {
 			s.owed = s.owed[max(len(s.owed)-1, 0):]
 		}
 	}
 	s.count(now)
-	moved := func(at time.Time) bool { return at.After(reached) && !at.After(now.Add(-s.offset)) }
+	moved := func(at time.Time) bool { return at.After(now.Add(-old.offset)) && !at.After(now.Add(-s.offset)) }
 	if s.missed == MissedNone && slices.ContainsFunc(s.owed, moved) { // it would be too late
 		s.counted = now.Add(-s.offset).UTC()
 		s.owed = []time.Time{s.counted}

@@ -26,7 +26,8 @@ func (r *storedRow) put(def storedDefinition, whens storedWhens, now time.Time) 
 	}
 	times := def.started(w)
 	listed, listErr := old.instants() // a put repairs the column
-	switch reached := old.reached(now); {
+	// A smaller offset makes more of the old instants due, and none of the new.
+	switch reached := latest(old.reached(now), r.reached(now)); {
 	case len(listed) == 0:
 		listed = append(listed, r.following(times, r.reached(now)))
 	case listErr != nil, old.times != def.times, old.start != def.start, old.end != def.end && (old.endsBefore(reached) || def.endsBefore(reached)):

@@ -137,6 +137,14 @@ func TestStorePut_ExtendsAnEndedScheduleWithoutABacklog(t *testing.T) {
 	assert.Equal(t, []string{"Jun 10 07:00", "Jun 11 07:00"}, c.pass(5*day), "an earlier end also drops due instants")
 }
 
+func TestStorePut_EnqueuesNoPastInstantOfNewTimesWhenTheSpreadShrinks(t *testing.T) {
+	c := newRowClock(t, june(1, 0, 0))
+	c.put(Stored{When: Cron("0 7 * * *", ""), Start: june(1, 0, 0), Spread: day, Missed: MissedAll})
+	require.Empty(t, c.pass(20*time.Hour+30*time.Minute))
+	c.put(Stored{When: Every(time.Hour), Missed: MissedAll})
+	assert.Equal(t, []string{"Jun 1 07:00", "Jun 1 21:00"}, c.pass(time.Hour), "the pending run, and the next of the new times")
+}
+
 func TestStoreResume_KeepsARunThatTheSpreadHasMoved(t *testing.T) {
 	c := newRowClock(t, june(1, 0, 0))
 	c.put(Stored{When: Cron("0 7 * * *", ""), Spread: time.Hour})
