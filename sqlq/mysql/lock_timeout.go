@@ -23,3 +23,10 @@ func (c *conn) withLockTimeout(ctx context.Context, head []string) []string {
 	c.driverConn.hadLongerWaits = true
 	return append(slices.Clip(head), fmt.Sprint("SET SESSION innodb_lock_wait_timeout = ", seconds)) // last; see [conn.beginLimited]
 }
+
+// DeclineLockWaits returns the statements that make MariaDB fail instead of waiting for a row lock, and that
+// restore the session's timeout. MySQL's shortest timeout is a second, so they have no effect there.
+func (dialect) DeclineLockWaits() (set, restore string) {
+	return "SET @settle_wait = @@innodb_lock_wait_timeout /*M! , innodb_lock_wait_timeout = 0 */",
+		"SET @settle_wait = @settle_wait /*M! , innodb_lock_wait_timeout = @settle_wait */"
+}

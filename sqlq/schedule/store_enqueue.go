@@ -34,6 +34,8 @@ const (
 	// lockedRetry is the longest backoff of a row whose key is locked, so that it misses no instant once the
 	// key is free.
 	lockedRetry = 4 * time.Second
+	// blockedMemory is how long a worker expects further locks after it has met one. It outlasts a retry.
+	blockedMemory = 2 * lockedRetry
 	// storeWriterRest divides the duration of a full batch. The result is how long a single writer is then
 	// left to other processes, which do not queue for it.
 	storeWriterRest = 4
@@ -101,6 +103,9 @@ func (r *storeRound) enqueue(ctx context.Context, claim storeClaim, mode storeMo
 	b, err := r.try(ctx, claim, mode)
 	r.more = r.more || b.full
 	claim.names = b.names()
+	if database.Blocked(r.db, err) {
+		r.blockedAt.Store(new(time.Now()))
+	}
 	switch {
 	case err == nil:
 		r.count(ctx, b)
@@ -184,17 +189,25 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim, mode storeMode) 
 		if err != nil || len(rows) == 0 {
 			return err
 		}
-		limits := patience(mode, rows, time.Since(began))
+		blockedAt := r.blockedAt.Load()
+		contended := blockedAt != nil && time.Since(*blockedAt) < blockedMemory
+		limits := patience(mode, contended, rows, time.Since(began))
 		r.advance(b, rows, now)
 		b.full = b.full || len(rows) == r.limit
 		publishing, err := database.Impatient(ctx, r.db, tx, limits)
 		if err != nil {
 			return err
 		}
-		if mode == rowByRow {
-			err = r.publishEach(ctx, publishing, b, now)
+		publish := func() error {
+			if mode == rowByRow {
+				return r.publishEach(ctx, publishing, b, now)
+			}
+			return r.publish(ctx, publishing, b, b.runs...)
+		}
+		if contended {
+			err = database.WithoutLockWaits(ctx, r.db, tx, publish)
 		} else {
-			err = r.publish(ctx, publishing, b, b.runs...)
+			err = publish()
 		}
 		if err != nil {
 			return err
@@ -209,16 +222,18 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim, mode storeMode) 
 	return b, err
 }
 
-// patience returns how long a transaction waits. A whole batch outwaits a short transaction. Its repetitions
-// may meet hundreds of locked keys, and wait as little as the speed of their claim allows. A row that is alone
+// patience returns how long a transaction waits. Usually it outwaits a short transaction. If the worker has just
+// met a lock, it may meet hundreds more, and waits as little as the speed of its claim allows. A row that is alone
 // gets more time with each failure, because the target may only be slow.
-func patience(mode storeMode, rows []*storedRow, claiming time.Duration) database.Patience {
-	p := database.Patience{Lock: time.Millisecond, Statement: 50*time.Millisecond + 4*claiming}
-	switch {
-	case mode == wholeBatch:
+func patience(mode storeMode, contended bool, rows []*storedRow, claiming time.Duration) database.Patience {
+	p := database.Patience{Lock: time.Millisecond, Statement: 20*time.Millisecond + 4*claiming}
+	if !contended {
 		p.Lock += 50 * time.Millisecond
 		p.Statement += time.Second
-		p.Search = p.Statement
+	}
+	switch {
+	case mode == wholeBatch:
+		p.Search = time.Second + 4*claiming
 	case len(rows) == 1:
 		p.Statement <<= min(max(rows[0].failures, 0), 10)
 	}

@@ -130,7 +130,7 @@ func TestStoreServe_ContinuesWhileATransactionHoldsUniqueKeys(t *testing.T) {
 		serveStore(t, p.Store)
 		p.await(len(all) - len(held))
 		sqltest.Eventually(t, p.db.Database(), len(held), "SELECT count(*) FROM stored_schedules WHERE failing = 1")
-		cause := "SQLSTATE 55P03" // the lock timeout, and not that of the publish
+		cause := "SQLSTATE 55P03"          // the lock timeout, and not that of the publish
 		if _, ok := p.db.(*mysql.DB); ok { // asking for the key's lock could extend it to the neighbouring keys
 			cause = "an uncommitted message"
 		}
@@ -141,6 +141,65 @@ func TestStoreServe_ContinuesWhileATransactionHoldsUniqueKeys(t *testing.T) {
 		require.NoError(t, tx.Rollback())
 		p.await(len(all))
 	})
+}
+
+// InnoDB checks a key that a finished job had together with the next key. The insert then waits for that one.
+func TestStoreServe_ContinuesWhileInnoDBBlocksNeighbouringKeys(t *testing.T) {
+	eachStoreKind(t, func(t *testing.T, kind string) {
+		sqltest.AllowFallbacks(t)
+		dsn := sqltest.NewDatabase(t, kind)
+		p := lockedStore{newStoreProcess(t, kind, &sqltest.ClockLine{DSN: dsn}).migrate(), "SELECT count(*) FROM jobs"}
+		p.wrapMySQL(dsn)
+		var all []Stored
+		for _, name := range []string{"a", "b", "c", "y", "z"} {
+			all = append(all, rareSchedule(name, job.Unique(name)))
+		}
+		p.request(all...)
+		snapshot, err := p.db.SQL().BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelRepeatableRead}) // it prevents the purge
+		require.NoError(t, err)
+		require.NoError(t, snapshot.QueryRow(p.jobs).Scan(new(int)))
+		tx, _ := p.begin()
+		p.publishIn(tx, all[:2]...)
+		require.NoError(t, tx.Commit())
+		sqltest.Exec(t, p.db.Database(), "DELETE FROM jobs")
+		tx, _ = p.begin()
+		p.publishIn(tx, all[2])
+
+		stop := serveStore(t, p.Store)
+		p.await(len(all) - 2)
+		cause := "waiting for an open transaction"
+		if kind == sqltest.MariaDB { // which can decline to wait
+			cause = "Error 1205"
+		}
+		require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(p.get("b").Err), cause) }, sqltest.Deadline, 10*time.Millisecond)
+		require.NoError(t, errors.Join(tx.Rollback(), snapshot.Rollback()))
+		require.NoError(t, p.RunNow(t.Context(), "b")) // ends its backoff
+		p.await(len(all))
+		stop()
+		for range p.db.SQL().Stats().Idle { // each transaction keeps its connection
+			var timeout int
+			tx, _ := p.begin()
+			require.NoError(t, tx.QueryRow("SELECT @@innodb_lock_wait_timeout").Scan(&timeout))
+			assert.Positive(t, timeout)
+		}
+	}, sqltest.MySQL, sqltest.MariaDB)
+}
+
+// The caller of the search for uncommitted keys holds a connection already.
+func TestKeySearch_DoesNotWaitForAFullPool(t *testing.T) {
+	eachStoreKind(t, func(t *testing.T, kind string) {
+		p := &storeProcess{t: t}
+		p.wrapMySQL(sqltest.NewDatabase(t, kind))
+		p.db.SQL().SetMaxOpenConns(1)
+		p.begin()
+		ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+		defer cancel()
+		pool := p.db.Database().DB.(interface {
+			ReadUncommitted(context.Context, []driver.Step) error
+		})
+		require.Error(t, pool.ReadUncommitted(ctx, nil))
+		assert.NoError(t, ctx.Err())
+	}, sqltest.MySQL)
 }
 
 func TestStorePut_CommitsAfterItsTransactionEnqueuedTheJob(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -47,6 +48,8 @@ type storeWorker struct {
 	warnings throttle.Keyed
 	ids      idSupport
 	locked   lockedRows // only enqueueDue uses it
+
+	blockedAt atomic.Pointer[time.Time] // when a batch last failed for a lock; nil if none has
 }
 
 // lockedRows lets polls and claims pass over the due rows that other transactions have locked. The server

@@ -1,8 +1,10 @@
 package database
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -28,7 +30,13 @@ type lockWaitLimiter interface {
 	LockTimeoutStep(time.Duration) driver.Step
 }
 
-// stepPatience is added to [Patience.Statement] for each step of a batch.
+// lockWaitDecliner is a dialect some of whose servers can fail instead of waiting for a lock. The setting
+// belongs to the session.
+type lockWaitDecliner interface {
+	DeclineLockWaits() (set, restore string)
+}
+
+// stepPatience is added to [Patience.Statement] for each step whose end cannot be observed.
 const stepPatience = time.Millisecond
 
 // impatientTx is the result of [Impatient].
@@ -50,6 +58,22 @@ func Impatient(ctx context.Context, db *Database, tx driver.Execer, p Patience) 
 	return impatientTx{ours, p}, nil
 }
 
+// WithoutLockWaits calls work. If the server can, its statements in tx fail instead of waiting for a lock, and
+// tx stays usable.
+func WithoutLockWaits(ctx context.Context, db *Database, tx driver.Execer, work func() error) error {
+	d, ok := db.Dialect.(lockWaitDecliner)
+	if !ok {
+		return work()
+	}
+	set, restore := d.DeclineLockWaits()
+	if _, err := tx.Exec(ctx, set); err != nil {
+		return err
+	}
+	err := work()
+	_, unrestored := tx.Exec(ctx, restore) // if ctx has ended, the connection is discarded
+	return cmp.Or(err, unrestored)
+}
+
 // IsImpatient reports whether tx comes from [Impatient]. A publish in it runs the guards that keep it from
 // waiting for a key. It pins no duplicate, because tx has none of the application's changes.
 func IsImpatient(tx driver.Execer) bool {
@@ -57,15 +81,31 @@ func IsImpatient(tx driver.Execer) bool {
 	return ok
 }
 
+// Batch gives up if no result arrives for [Patience.Statement], so a long batch needs no more patience.
 func (t impatientTx) Batch(ctx context.Context, steps []driver.Step) error {
 	if t.Statement == 0 {
 		return t.Tx.Batch(ctx, steps)
 	}
-	limited, cancel := context.WithTimeout(ctx, t.Statement+time.Duration(len(steps))*stepPatience)
+	limited, cancel := context.WithCancel(ctx)
 	defer cancel()
+	var stalled *time.Timer
+	limit := t.Statement // until the next result
+	steps = slices.Clone(steps)
+	for i, step := range slices.Backward(steps) {
+		if next := limit; step.Rows != nil {
+			steps[i].Rows = func(rows driver.Rows) error {
+				stalled.Reset(next)
+				return step.Rows(rows)
+			}
+			limit = t.Statement
+		}
+		limit += stepPatience
+	}
+	stalled = time.AfterFunc(limit, cancel)
+	defer stalled.Stop()
 	err := t.Tx.Batch(limited, steps)
-	if err != nil && limited.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%w: %w", ErrWaited, err)
+	if limited.Err() != nil && ctx.Err() == nil { // even after the last result, that may have closed the connection
+		return fmt.Errorf("%w: %w", ErrWaited, context.DeadlineExceeded)
 	}
 	return err
 }
