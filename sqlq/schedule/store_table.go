@@ -48,17 +48,21 @@ func (t *storeTable) explain(ctx context.Context, ex driver.Execer, doing string
 			invalid.Fix = "call App.ScheduleStore before App.Migrate, pass the store's Migrations to Migrate, or correct the name; " + schema.IfPrefixedFix
 			return invalid
 		}
-		if unread != nil && isRejected(t.DB, err) { // err has aborted the caller's transaction
-			ctx, cancel := context.WithTimeout(ctx, time.Second) // the pool may have no other connection
-			defer cancel()
-			found, _ = t.DB.Dialect.Found(ctx, t.DB.DB, t.Schema, t.Name)
-		}
+		const fix = "call Migrate with the store's Migrations, run settle migrate -tables stored-schedule, or apply the step with your migration tool"
 		if missing := migrate.MissingColumns(t.addedColumns(), found); len(missing) > 0 && len(found) > 0 {
-			return t.Reject("Table", fmt.Sprintf("the table has no column %q: it lacks migration %d", missing[0].Name, storeRunsVersion),
-				"call Migrate with the store's Migrations, run settle migrate -tables stored-schedule, or apply the step with your migration tool")
+			return t.Reject("Table", fmt.Sprintf("the table has no column %q: it lacks migration %d", missing[0].Name, storeRunsVersion), fix)
+		}
+		if unread != nil && isUndefinedColumn(err) { // err has aborted the caller's transaction
+			return t.Reject("Table", fmt.Sprintf("the table lacks migration %d, or is not a schedule store: %v", storeRunsVersion, err), fix)
 		}
 	}
 	return t.Explain(doing, err)
+}
+
+// isUndefinedColumn reports whether PostgreSQL has rejected a statement for a column that does not exist.
+func isUndefinedColumn(err error) bool {
+	var coded interface{ SQLState() string }
+	return errors.As(err, &coded) && coded.SQLState() == "42703"
 }
 
 // through returns the table for a statement that must use an index. MySQL could otherwise scan a small
