@@ -60,7 +60,7 @@ func (r *runner) publishWithIDs(ctx context.Context, p *entryState, to Target, c
 		return r.commit(ctx, to, changes, msgs, "")
 	}
 	result, idErr := r.commit(ctx, to, changes, msgs, queue.Name())
-	if !r.mayRejectIDs(idErr) {
+	if !mayRejectIDs(r.table.DB, idErr) {
 		return result, idErr
 	}
 	result, err := r.commit(ctx, to, changes, msgs, "")
@@ -76,17 +76,8 @@ func (r *runner) publishWithIDs(ctx context.Context, p *entryState, to Target, c
 
 // mayRejectIDs reports whether a transaction that has failed with err may succeed if it reads no row ids.
 // Reading them needs a privilege that publishing does not, and a rule or policy can prevent it.
-func (r *runner) mayRejectIDs(err error) bool {
-	if err == nil || isOvertaken(err) {
-		return false
-	}
-	return r.isRejection(err) || errors.Is(err, errors.ErrUnsupported)
-}
-
-// isRejection reports whether an available database has rejected a statement, as for a missing privilege.
-func (r *runner) isRejection(err error) bool {
-	class := database.Classify(r.table.DB, err)
-	return class.Reason != "" && !class.Uncertain && !class.Unavailable()
+func mayRejectIDs(db *database.Database, err error) bool {
+	return !isOvertaken(err) && (isRejected(db, err) || errors.Is(err, errors.ErrUnsupported))
 }
 
 // commit runs the transaction of publish. If queue is not empty, it asks the queue of that name for receipts.

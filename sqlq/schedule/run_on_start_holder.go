@@ -55,7 +55,7 @@ func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Messag
 // makeDue repeats a job's failed attempt. If the database rejects that, the job's next attempt becomes due.
 func (r *runner) makeDue(ctx context.Context, p *entryState, queue sqlq.Queue, holder *sqlq.Info) error {
 	rejection := r.adminOf(queue).RepeatAttempt(ctx, holder.ID, holder.Attempts)
-	if !r.isRejection(rejection) {
+	if !isRejected(r.table.DB, rejection) {
 		return rejection
 	}
 	if err := queue.Reschedule(ctx, holder.ID, 0); err != nil {

@@ -2,7 +2,6 @@ package schedule
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -80,19 +79,18 @@ func (w *storeWorker) publishLinked(ctx context.Context, tx driver.Execer, rows 
 
 // withIDs calls publish, and asks for ids if they are wanted and the database allows it.
 func (w *storeWorker) withIDs(ctx context.Context, tx driver.Execer, wanted bool, publish func(ids bool) error) error {
-	mayRejectIDs := func(err error) bool { return isRejected(w.db, err) || errors.Is(err, errors.ErrUnsupported) }
 	switch {
 	case !wanted || time.Since(time.Unix(0, w.ids.rejected.Load())) < idsRetry:
 		return publish(false)
 	case w.ids.proven.Load():
 		err := publish(true)
-		if mayRejectIDs(err) {
+		if mayRejectIDs(w.db, err) {
 			w.ids.proven.Store(false) // the repetition finds out
 		}
 		return err
 	}
 	usable, idErr := attempt(ctx, tx, func() error { return publish(true) })
-	if !usable || !mayRejectIDs(idErr) {
+	if !usable || !mayRejectIDs(w.db, idErr) {
 		w.ids.proven.Store(idErr == nil)
 		return idErr
 	}
