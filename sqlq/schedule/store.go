@@ -16,8 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
-// Store keeps schedules in a table, so that any process can change them at run time. Its cost depends on
-// the number of runs, not of schedules. Its names are separate from those of a [Scheduler].
+// Store keeps schedules in a table, so that any process can change them at run time. The cost of
+// enqueuing depends on the number of runs, not of schedules. Its names are separate from those of a
+// [Scheduler].
 //
 //	store := a.ScheduleStore(reports)
 //	err := a.Migrate(ctx)
