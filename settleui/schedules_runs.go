@@ -271,6 +271,7 @@ func (x *scheduleQueues) link(s *listedSchedule) {
 		return
 	}
 	group := jobs.Table().GroupValue
+	var latest string // the queue of the newest job, which its message may have chosen
 	for i := range s.Runs {
 		r := &s.Runs[i]
 		if r.job.ID == "" {
@@ -281,15 +282,19 @@ func (x *scheduleQueues) link(s *listedSchedule) {
 		}
 		if q, ok := x.find(jobs, r.home); ok {
 			r.Address = address{Source: q.Key, Job: r.job.ID}.String()
+			latest = cmp.Or(latest, q.Label)
 		}
 	}
 	if q, ok := x.find(jobs, group); ok {
 		s.Queue = q.Label
 		s.QueueAddress = q.listOf(sqlq.JobReady)
+		latest = cmp.Or(latest, q.Label)
+	}
+	if latest != "" {
 		name := s.Name
 		if !s.Defined {
 			name = serviceSuffix.ReplaceAllString(name, "")
 		}
-		s.JobsAddress = address{View: "search", Queue: q.Label, Schedule: name}.String()
+		s.JobsAddress = address{View: "search", Queue: latest, Schedule: name}.String()
 	}
 }

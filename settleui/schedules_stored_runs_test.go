@@ -121,3 +121,13 @@ func TestSchedules_ProblemLinksToTheBlockedAndDeadEntries(t *testing.T) {
 		assert.Len(t, problems.scheduleRow("dead").follow("Its jobs").follow("Open the list").ids(), 3)
 	})
 }
+
+func TestSchedules_LinkToTheJobsOfAMessageThatNamesItsQueue(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		_, v := d.runSchedules(d.emails, "emails.dead", schedule.Entry{
+			Name: "digest", When: schedule.Every(4 * time.Second), To: d.emails.WithQueue("default").(schedule.Target),
+			Message: job.Define[string]("retrying").Periodic(nil, job.To("emails"), job.Unique("all")),
+		})
+		assert.Len(t, v.open(schedulesView).scheduleRow("digest").follow("Its jobs").follow("Open the list").ids(), 1)
+	})
+}

@@ -124,7 +124,8 @@ func (h historyReader) link(ctx context.Context, p *entryState) (l storedLink, e
 	switch queue, onTable := p.To.(jobReader); {
 	case onTable:
 		history, err = h.defined(ctx, p)
-		table, group = jobTable{queue.Table().Schema, queue.Table().Name}, queue.Table().GroupValue
+		table = jobTable{queue.Table().Schema, queue.Table().Name}
+		group = cmp.Or(h.sampleOf(p).destination, queue.Table().GroupValue)
 	case p.To == nil:
 		history = h.stored(p.Name, nil)
 		table.schema, table.name, _ = strings.Cut(tableOf(history.Queue), ".")

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -70,5 +71,23 @@ func TestProblems_CountsBlockedEntriesAndDeadLetters(t *testing.T) {
 
 		require.NoError(t, s.RunNow(t.Context(), "report"))
 		assert.Zero(t, problems(), "a later job")
+	})
+}
+
+func TestStatus_FindsAJobInTheQueueOfItsMessage(t *testing.T) {
+	db := openFile(t)
+	synctest.Test(t, func(t *testing.T) {
+		s := &Scheduler{DB: db}
+		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+		require.NoError(t, s.CreateTable(t.Context()))
+		require.NoError(t, s.Add(Entry{Name: "report", When: hourly, To: jobs, Message: func(time.Time) settle.Message {
+			return settle.Message{To: "reports"}
+		}}))
+		require.NoError(t, s.RunNow(t.Context(), "report"))
+		sqltest.Exec(t, db.Database(), "UPDATE jobs SET cause = 'no address'")
+		all, err := s.Status(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, "reports", all[0].LastJob.Queue)
+		assert.False(t, all[0].NeedsAttention(), "the job retries")
 	})
 }

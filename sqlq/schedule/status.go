@@ -35,7 +35,8 @@ type Status struct {
 	LastJob LastJob
 	// SkipReason is [SkipDuplicate] if an instant since that job was skipped for its unique key, and otherwise empty.
 	SkipReason SkipReason
-	// RunSkipped is the time of a RunNow that was skipped since that job, or zero.
+	// RunSkipped is the time of a RunNow that was skipped since that job, or zero. It is also zero once
+	// that run has left the entry's [History].
 	RunSkipped time.Time
 	// KeyHolder is the id of the job that held the unique key at the latest skip, if that is known.
 	KeyHolder string
