@@ -213,7 +213,7 @@ func (r *runner) newClaimant(ctx context.Context, entries []*entryState) *claima
 }
 
 // rowsFor returns the rows that claim an entry's name, or none if they exist. An entry without a job type claims
-// nothing, because it cannot be told from a version with another queue.
+// nothing, because a version with another queue looks the same.
 func (c *claimant) rowsFor(ctx context.Context, p *entryState, rows rowIndex, now time.Time) [][]any {
 	jobType := c.sampleOf(p).jobType
 	if jobType == "" {
