@@ -159,7 +159,7 @@ func TestRun_ReturnsInvalidSettings(t *testing.T) {
 		"is negative":       func(a App) { a.Queue("a", 1, app.KeepDead(-time.Hour)) },
 		"source is nil":     func(a App) { a.Consume(nil, 1, ack) },
 		"app's table":       func(a App) { a.Consume(new(settlemem.Broker).Queue("a"), 1, ack, app.KeepDead(time.Hour)) },
-		"time zone":         func(a App) { a.Schedule("a", schedule.Cron("7", "UTC"), a.EnqueueOnly("a"), greet.Periodic(nil)) },
+		"needs 5 fields":    func(a App) { a.Schedule("a", schedule.Cron("7", "UTC"), a.EnqueueOnly("a"), greet.Periodic(nil)) },
 	} {
 		a, _ := migrated(t, db, app.Config{})
 		a.Queue("emails", 1)
