@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270105093949-f8ba55af04d1
+	github.com/settlemq/settle v0.0.0-20270105123953-3e06dc37d1cc
 	github.com/stretchr/testify v1.12.1
 )
 
