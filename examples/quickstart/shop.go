@@ -95,10 +95,9 @@ func (s *shop) fill(ctx context.Context) error {
 	return errors.Join(s.addBatches(ctx), s.addJobs(ctx), s.addSchedules(ctx))
 }
 
-// addSchedules stores a digest for each customer. One is paused, and one has an address that makes its
-// jobs dead letters.
+// addSchedules stores a digest for each customer. One is paused.
 func (s *shop) addSchedules(ctx context.Context) (err error) {
-	for customer, to := range map[string]string{"acme": "news@acme.example", "globex": "news@globex.example", "initech": "initech.example"} {
+	for customer, to := range map[string]string{"acme": "news@acme.example", "globex": "news@globex.example"} {
 		err = errors.Join(err, s.store.Put(ctx, schedule.Stored{
 			Name: "digest/" + customer, When: schedule.Every(10 * time.Second), Spread: 10 * time.Second, Paused: customer == "globex",
 			Job: sendEmail.Template(email{To: to, Template: "digest"}),

@@ -55,6 +55,14 @@ func (s *shop) startProblems(ctx context.Context) error {
 		return err
 	}
 
+	// A stored schedule whose address makes its job a dead letter.
+	broken := schedule.Stored{
+		Name: "digest/initech", When: schedule.Cron("@daily", "UTC"), Job: sendEmail.Template(email{To: "initech.example", Template: "digest"}),
+	}
+	if err := errors.Join(s.store.Put(ctx, broken), s.store.RunNow(ctx, broken.Name)); err != nil {
+		return err
+	}
+
 	// A queue that grows because it has no worker. This process records its backlog instead.
 	exports := a.EnqueueOnly("exports")
 	a.Schedule("order export", schedule.Every(time.Second), exports, exportOrders.Periodic(nil))
