@@ -78,7 +78,9 @@ func TestReleasedStore_KeepsItsLastJobsAndBounds(t *testing.T) {
 				`manual: job "ready" in "exports", manual true, skipped 0 "", request skipped false, blocked false`,
 				`missed: job "" in "", manual false, skipped 1 "missed", request skipped false, blocked false`,
 			}, described)
-			blocked, bounded, manual := page[0], page[1], page[2]
+			blocked := page[0]
+			bounded := page[1]
+			manual := page[2]
 			assert.Equal(t, 1980, blocked.Last.Year())
 			assert.Equal(t, blocked.LastJob.ID, blocked.KeyHolder)
 			assert.Equal(t, manual.Last, manual.LastRunOnce)

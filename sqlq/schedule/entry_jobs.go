@@ -86,10 +86,8 @@ func (r *runner) addJobs(ctx context.Context, entries []*entryState, all []Statu
 		links[i], all[i].LastJob.Err = h.link(ctx, p)
 		table := links[i].jobTable
 		readers[table], _ = p.To.(jobReader)
-		for _, id := range slices.Compact([]string{links[i].lastJob.id, links[i].skips.holder}) {
-			if id != "" {
-				ids[table] = append(ids[table], id)
-			}
+		for _, id := range links[i].jobIDs() {
+			ids[table] = append(ids[table], id)
 		}
 	}
 	found := make(map[jobTable]foundJobs)
@@ -147,11 +145,13 @@ func (st *Status) describe(l storedLink, jobs foundJobs) {
 	}
 	var s Stored
 	l.describe(&s, jobs)
-	st.LastJob, st.SkipReason, st.RunSkipped, st.KeyHolder = s.LastJob, s.SkipReason, s.RunSkipped, s.KeyHolder
+	st.LastJob = s.LastJob
+	st.SkipReason = s.SkipReason
+	st.RunSkipped = s.RunSkipped
+	st.KeyHolder = s.KeyHolder
 	st.Skipped = max(st.Skipped, s.Skipped)
 	// A key that is held for a time names no job, and the last job may have left the runs. Both are then the same.
 	l.skips.holder = cmp.Or(l.skips.holder, l.lastJob.id)
 	l.lastJob.id = cmp.Or(l.lastJob.id, l.skips.holder)
-	l.describe(&s, jobs)
-	st.Blocked = s.Blocked && l.skips.holder != ""
+	st.Blocked = l.skips.holder != "" && l.isBlocked(jobs)
 }

@@ -85,7 +85,9 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 		_, spelling := splitID(p.id)
 		st := Status{Name: p.givenName(), When: unescape(spelling), Defined: p.To != nil}
 		if st.Defined {
-			st.When, st.Next, st.LastRunOnce = p.When.String(), p.When.Next(now), rows[onceRow(p.Name)].happened()
+			st.When = p.When.String()
+			st.Next = p.When.Next(now)
+			st.LastRunOnce = rows[onceRow(p.Name)].happened()
 		}
 		all = append(all, p.status(st, index.of(p), now))
 	}

@@ -100,10 +100,8 @@ type foundJobs struct {
 func (s *Store) findJobs(ctx context.Context, t *storeTable, ex driver.Execer, rows []*storedRow) map[jobTable]foundJobs {
 	wanted := make(map[jobTable][]string)
 	for _, r := range rows {
-		for _, id := range slices.Compact([]string{r.lastJob.id, r.skips.holder}) {
-			if id != "" {
-				wanted[r.jobTable] = append(wanted[r.jobTable], id)
-			}
+		for _, id := range r.jobIDs() {
+			wanted[r.jobTable] = append(wanted[r.jobTable], id)
 		}
 	}
 	all := make(map[jobTable]foundJobs)

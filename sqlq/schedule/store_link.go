@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
@@ -81,6 +82,12 @@ type storedLink struct {
 	skips    storedSkips
 }
 
+// jobIDs returns the known ids of the last job and of the job that held the key.
+func (l *storedLink) jobIDs() []string {
+	ids := slices.Compact([]string{l.lastJob.id, l.skips.holder})
+	return slices.DeleteFunc(ids, func(id string) bool { return id == "" })
+}
+
 // storedRun is one run of a schedule.
 type storedRun struct {
 	instant stamp
@@ -151,15 +158,20 @@ func (l *storedLink) describe(s *Stored, jobs foundJobs) {
 	s.SkipReason = l.skips.reason
 	s.RunSkipped = l.skips.request.orZero()
 	s.KeyHolder = l.skips.holder
+	s.Blocked = l.isBlocked(jobs)
+}
+
+// isBlocked reports whether instants are skipped for a taken key. An overlap with a job that does its work does
+// not count, because that is what a unique key is for. Other jobs that take the key again and again starve the
+// schedule, however they end.
+func (l *storedLink) isBlocked(jobs foundJobs) bool {
 	if l.skips.reason != SkipDuplicate {
-		return
+		return false
 	}
-	// An overlap with a job that does its work is what a unique key is for. Other jobs that take the key
-	// again and again starve the schedule, however they end.
 	holder := jobs.state(l.skips.holder, l.lastJob.queue)
 	ended := holder.Gone || holder.State == sqlq.JobCompleted || holder.State == sqlq.JobDead
 	working := holder.State == sqlq.JobRunning && holder.Cause == ""
-	s.Blocked = !ended && !working || holder.ID != l.lastJob.id && l.skips.instants > 1
+	return !ended && !working || holder.ID != l.lastJob.id && l.skips.instants > 1
 }
 
 // err returns the error of the latest enqueue that has failed, or nil.
