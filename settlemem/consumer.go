@@ -202,7 +202,7 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 	}
 	n := 0
 	for n < len(buf) {
-		m := c.queue.pop()
+		m := c.queue.levels.next()
 		if m == nil {
 			break
 		}

@@ -116,10 +116,8 @@ func (q *Queue) snapshot(newest bool) []positioned {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	var all []positioned
-	for i := range q.levels {
-		for _, m := range q.levels[i].list() {
-			all = append(all, positioned{m, m.position})
-		}
+	for _, m := range q.levels.list() {
+		all = append(all, positioned{m, m.position})
 	}
 	slices.SortFunc(all, func(a, b positioned) int { return cmp.Compare(a.position, b.position) })
 	if newest {
@@ -132,7 +130,7 @@ func (q *Queue) snapshot(newest bool) []positioned {
 func (q *Queue) remove(m positioned) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if m.message.position != m.position || !q.level(m.Priority).remove(m.message) {
+	if m.message.position != m.position || !q.levels.of(m.Priority).remove(m.message) {
 		return false
 	}
 	q.releaseKey(m.message)
@@ -155,14 +153,12 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	ready := 0
 	delayed := len(q.delayed)
 	age := time.Duration(0)
-	for i := range q.levels {
-		if l := &q.levels[i]; l.n > 0 {
-			if ready == 0 {
-				next := l.buf[l.head]
-				age = min(time.Since(next.published), time.Since(next.due))
-			}
-			ready += l.n
-		}
+	if l := q.levels.first(); l != nil {
+		next := l.buf[l.head]
+		age = min(time.Since(next.published), time.Since(next.due))
+	}
+	for _, l := range q.levels.heap {
+		ready += l.n
 	}
 	d := settle.Depth{Ready: &ready, Delayed: &delayed, InWork: new(q.size - ready - delayed), Age: &age}
 	q.mu.Unlock()

@@ -14,10 +14,7 @@ import (
 func (q *Queue) Pending(context.Context) ([]settle.Message, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	var waiting []*message
-	for i := range q.levels {
-		waiting = append(waiting, q.levels[i].list()...)
-	}
+	waiting := q.levels.list()
 	for _, d := range q.delayed {
 		waiting = append(waiting, d.m)
 	}

@@ -1,6 +1,7 @@
 package settlemem
 
 import (
+	"cmp"
 	"container/heap"
 	"context"
 	"fmt"
@@ -23,7 +24,7 @@ type Queue struct {
 	mu           sync.Mutex // guards the fields below, and the queue's consumers and deliveries
 	ready        sync.Cond  // signals that a message is ready or a consumer has ended
 	waiting      int        // receivers that wait on ready
-	levels       []level    // the ready messages, highest priority first
+	levels       levels     // the ready messages
 	delayed      delays
 	timer        *time.Timer // fires when the first delayed message is due
 	size         int         // ready, delayed and unsettled
@@ -41,6 +42,7 @@ type message struct {
 	crashes    int
 	rejections int // deferrals since it was last settled
 	position   int // its rank among the ready messages, which a release keeps
+	delayedAt  int // its index in the heap of delayed messages, while it is there
 	published  time.Time
 	due        time.Time // the end of its last delay; zero if it had none
 	delayEnd   time.Time // Verdict.Due
@@ -149,14 +151,14 @@ func (q *Queue) put(m *message, delay time.Duration) {
 	}
 	q.lastPosition++
 	m.position = q.lastPosition
-	q.level(m.Priority).pushBack(m)
+	q.levels.of(m.Priority).pushBack(m)
 	q.wake()
 }
 
 // putBack makes a message ready at its previous position. The caller holds mu.
 func (q *Queue) putBack(m *message) {
 	m.inFlight = false
-	q.level(m.Priority).pushFront(m)
+	q.levels.of(m.Priority).pushFront(m)
 	q.wake()
 }
 
@@ -177,28 +179,6 @@ func (q *Queue) wake() {
 	if q.waiting > 0 {
 		q.ready.Signal()
 	}
-}
-
-// level returns the ready messages of a priority. The caller holds mu.
-func (q *Queue) level(priority int) *level {
-	if len(q.levels) > 0 && q.levels[0].priority == priority {
-		return &q.levels[0] // nearly always the only one
-	}
-	i, ok := slices.BinarySearchFunc(q.levels, priority, func(l level, p int) int { return p - l.priority })
-	if !ok {
-		q.levels = slices.Insert(q.levels, i, level{priority: priority})
-	}
-	return &q.levels[i]
-}
-
-// pop removes and returns the next ready message, or nil. The caller holds mu.
-func (q *Queue) pop() *message {
-	for i := range q.levels {
-		if m := q.levels[i].popFront(); m != nil {
-			return m
-		}
-	}
-	return nil
 }
 
 // shrink records that a message has left the queue. The caller holds mu.
@@ -245,6 +225,65 @@ func (q *Queue) sever() {
 	for _, c := range severed { // no Receive may be running to report the loss
 		c.registration.Notify(settle.Notice{Kind: settle.NoticeLost, Err: fmt.Errorf("%s: severed: %w", q.Name(), settle.ErrSessionLost)})
 	}
+}
+
+// levels holds the ready messages by priority. An empty level is dropped once it is the highest of several.
+type levels struct {
+	heap       []*level // highest priority first
+	byPriority map[int]*level
+}
+
+// of returns the level of a priority.
+func (s *levels) of(priority int) *level {
+	if len(s.heap) > 0 && s.heap[0].priority == priority {
+		return s.heap[0] // nearly always the only one
+	}
+	if s.byPriority == nil {
+		s.byPriority = make(map[int]*level)
+	}
+	if s.byPriority[priority] == nil {
+		s.byPriority[priority] = &level{priority: priority}
+		heap.Push(s, s.byPriority[priority])
+	}
+	return s.byPriority[priority]
+}
+
+// first returns the highest level that has messages, or nil.
+func (s *levels) first() *level {
+	for len(s.heap) > 1 && s.heap[0].n == 0 {
+		delete(s.byPriority, heap.Pop(s).(*level).priority)
+	}
+	if len(s.heap) == 0 || s.heap[0].n == 0 {
+		return nil
+	}
+	return s.heap[0]
+}
+
+// next removes and returns the next ready message, or nil.
+func (s *levels) next() *message {
+	if l := s.first(); l != nil {
+		return l.popFront()
+	}
+	return nil
+}
+
+// list returns the ready messages in delivery order.
+func (s *levels) list() (all []*message) {
+	for _, l := range slices.SortedFunc(slices.Values(s.heap), func(a, b *level) int { return cmp.Compare(b.priority, a.priority) }) {
+		all = append(all, l.list()...)
+	}
+	return all
+}
+
+func (s *levels) Len() int           { return len(s.heap) }
+func (s *levels) Less(i, j int) bool { return s.heap[i].priority > s.heap[j].priority }
+func (s *levels) Swap(i, j int)      { s.heap[i], s.heap[j] = s.heap[j], s.heap[i] }
+func (s *levels) Push(x any)         { s.heap = append(s.heap, x.(*level)) }
+
+func (s *levels) Pop() any {
+	last := s.heap[len(s.heap)-1]
+	s.heap = slices.Delete(s.heap, len(s.heap)-1, len(s.heap))
+	return last
 }
 
 // level is a ring buffer of the ready messages of one priority.
@@ -325,8 +364,17 @@ type delayedMessage struct {
 
 func (h delays) Len() int           { return len(h) }
 func (h delays) Less(i, j int) bool { return h[i].at.Before(h[j].at) }
-func (h delays) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
-func (h *delays) Push(x any)        { *h = append(*h, x.(delayedMessage)) }
+
+func (h delays) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].m.delayedAt, h[j].m.delayedAt = i, j
+}
+
+func (h *delays) Push(x any) {
+	d := x.(delayedMessage)
+	d.m.delayedAt = len(*h)
+	*h = append(*h, d)
+}
 
 func (h *delays) Pop() any {
 	old := *h

@@ -190,10 +190,8 @@ func (q *Queue) Messages() []settle.Message {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	var all []settle.Message
-	for i := range q.levels {
-		for _, m := range q.levels[i].list() {
-			all = append(all, m.Message)
-		}
+	for _, m := range q.levels.list() {
+		all = append(all, m.Message)
 	}
 	return all
 }

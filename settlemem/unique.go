@@ -4,7 +4,6 @@ import (
 	"container/heap"
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/settlemq/settle/internal/lifetime"
@@ -70,7 +69,10 @@ func (q *Queue) waits(m *message) bool { return m.attempts == 0 || q.delayedInde
 
 // delayedIndex returns the position of a message among the delayed ones, or -1. The caller holds mu.
 func (q *Queue) delayedIndex(m *message) int {
-	return slices.IndexFunc(q.delayed, func(d delayedMessage) bool { return d.m == m })
+	if m.delayedAt < len(q.delayed) && q.delayed[m.delayedAt].m == m {
+		return m.delayedAt
+	}
+	return -1
 }
 
 // replace removes the waiting message old, and gives m its position if it is ready. The caller holds
@@ -81,7 +83,7 @@ func (q *Queue) replace(old, m *message) {
 	if m.Unique.MaxWait > 0 {
 		m.published = old.published
 	}
-	if q.level(old.Priority).remove(old) {
+	if q.levels.of(old.Priority).remove(old) {
 		m.position = old.position
 		return
 	}
