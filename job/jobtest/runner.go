@@ -1,6 +1,7 @@
 package jobtest
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -188,7 +189,7 @@ func (m *memoryRecord) Swap(_ context.Context, _ any, _ string, column []byte) (
 	if m.crashed {
 		return "", errInterrupted
 	}
-	if m.crashAt != "" && slices.ContainsFunc(parse(column).Entries, m.crashesAt) {
+	if m.crashAt != "" && m.crashesAt(column) {
 		m.crashed = true
 		m.cancel(errInterrupted)
 		if !m.keeps {
@@ -199,11 +200,18 @@ func (m *memoryRecord) Swap(_ context.Context, _ any, _ string, column []byte) (
 	return steplog.Head(column), nil
 }
 
-// crashesAt reports whether e is a new result of the step crashAt, in any iteration of a loop.
-func (m *memoryRecord) crashesAt(e steplog.Entry) bool {
-	if e.Name != m.crashAt && e.Name != e.Scope+m.crashAt {
+// crashesAt reports whether column has a new result of the step crashAt, in any iteration of a loop.
+func (m *memoryRecord) crashesAt(column []byte) bool {
+	name, _ := json.Marshal(m.crashAt)     // a string cannot fail
+	if !bytes.Contains(column, name[1:]) { // most columns need no parsing
 		return false
 	}
-	before, found := parse(m.column).Find(e.Name)
-	return !found || e.Iterations != before.Iterations
+	old := parse(m.column)
+	return slices.ContainsFunc(parse(column).Entries, func(e steplog.Entry) bool {
+		if e.Name != m.crashAt && e.Name != e.Scope+m.crashAt {
+			return false
+		}
+		before, found := old.Find(e.Name)
+		return !found || e.Iterations != before.Iterations
+	})
 }
