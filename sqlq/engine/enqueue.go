@@ -20,7 +20,7 @@ var _ sqlq.Enqueuer = (*Queue)(nil)
 // Reading the id needs the SELECT privilege on the ID column.
 func (q *Queue) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sqlq.Receipt, error) {
 	receipts := make([]sqlq.Receipt, len(msgs))
-	return receipts, q.publish(ctx, q.db.DB, msgs, wantedIDs{receipts: receipts}, q.commitRows)
+	return receipts, q.publish(ctx, q.db.DB, msgs, wantedIDs{receipts: receipts}, q.commit)
 }
 
 // EnqueueIn is like [Queue.Enqueue], but inserts the messages in the caller's transaction. See

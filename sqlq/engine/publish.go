@@ -30,7 +30,7 @@ import (
 //
 // If an open transaction has published the same Unique key, Publish waits for it until ctx ends.
 func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
-	return q.publish(ctx, q.db.DB, msgs, wantedIDs{}, q.commitRows)
+	return q.publish(ctx, q.db.DB, msgs, wantedIDs{}, q.commit)
 }
 
 // PublishIn is like [Queue.Publish], but inserts the messages in the caller's transaction. They
@@ -63,11 +63,16 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 		for i := 0; batch != nil && i < len(rows); i++ {
 			rows[i].Batch = batch.ID
 		}
+		var duplicates []outgoing
+		var err error
 		if database.IsImpatient(tx) {
 			if q.failUncommitted(ctx, tx, in.layout, rows) {
 				return nil
 			}
-		} else if err := in.peek(ctx, tx, rows); err != nil {
+		} else if rows, duplicates, err = q.findHolders(ctx, tx, true, in, rows); err == nil {
+			err = in.peek(ctx, tx, rows)
+		}
+		if err != nil {
 			q.forget()
 			return fmt.Errorf("%s: publishing: %w", q.name, database.TxAborted(err))
 		}
@@ -90,6 +95,7 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 				return database.TxAborted(err)
 			}
 		}
+		q.reportResults(ctx, tx, in, duplicates)
 		return nil
 	})
 }

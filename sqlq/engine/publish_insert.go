@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// commitRows is the [sendFunc] that has a transaction of its own.
+// commitRows inserts rows in a transaction of their own.
 func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) error {
 	if q.skipDuplicate(ctx, in, todo) {
 		return nil
@@ -36,6 +36,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			return q.insertShared(ctx, in, todo, func() error {
 				ctx := database.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name})
 				return database.InsertOn(ctx, q.db, q.poolFor(in, keyed), keyed, func() (steps []Step) {
+					for i := 0; of != nil && i < len(todo); i++ { // a repetition, after which the holders are unknown
+						todo[i].looked = false
+					}
 					steps, of, sets = in.insertions(q.db.Durable, todo)
 					return steps
 				})
@@ -156,11 +159,11 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		o.written = 0
 		steps = o.countWritten(in, steps, -1)
 		switch {
-		case o.Unique != nil && o.Unique.Waiting:
-			steps = o.whileWaiting(in, steps)
 		case n > 1:
 			steps = in.setSteps(steps, rows[i:i+n], replies)
 			sets = true
+		case o.Unique != nil && o.Unique.Waiting:
+			steps = o.whileWaiting(in, steps)
 		case o.receipt != nil && (o.Unique != nil || !replies):
 			steps = o.returned(in, steps)
 		case o.Unique != nil:
@@ -295,6 +298,9 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 			o.acknowledge()
 		case o.found == schema.SetSkipped: // the table has a new trigger or rule
 			q.forget()
+			o.single = true
+			again = append(again, *o)
+		case o.found == schema.SetMissed:
 			o.single = true
 			again = append(again, *o)
 		case o.found == schema.SetPartial:

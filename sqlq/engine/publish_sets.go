@@ -15,11 +15,13 @@ type shape struct {
 	ids             bool // the database must report the ids
 	replies         bool // the ids come from the server's reply
 	keyed, pins     bool
+	probes          bool
+	held, replaces  bool // the keys have holders that wait, and the rows replace them
 }
 
 // shapeOf returns the shape of a row, and false if the row needs a statement of its own.
 func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
-	s := shape{withID: o.ID != nil, expires: o.Expires != nil, keyed: o.Unique != nil, pins: o.pins == 1}
+	s := shape{withID: o.ID != nil, expires: o.Expires != nil, keyed: o.Unique != nil, pins: o.pins == 1, probes: o.probes}
 	s.ids = o.receipt != nil && (s.keyed || !s.withID)
 	switch {
 	case o.single, in.rules.Rows == 0, s.ids && !in.rules.IDs:
@@ -27,7 +29,9 @@ func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
 	case o.Key == nil && in.columns[schema.RoleKey].NotNull: // MySQL may store a zero instead of rejecting the set
 		return s, false
 	case s.keyed:
-		return s, in.rules.Keys && *o.Unique == schema.UniqueKey{Key: o.Unique.Key}
+		s.held = o.looked && o.Unique.ID != nil
+		s.replaces = s.held && o.Unique.Replace
+		return s, in.rules.Keys && o.Unique.HoldFor == 0 && (o.looked || !in.needsHolder(o))
 	}
 	return s, true
 }
@@ -74,8 +78,7 @@ func (in *inserts) nextSet(rows []outgoing) int {
 type setInsert struct {
 	*schema.Set
 	getters []func(*schema.Values) any
-	// delay is the index of the parameter that spaces the rows' due times by a microsecond, or -1.
-	delay int
+	spaced  bool // the rows' due times are a microsecond apart
 }
 
 // setFor returns the statement for a shape, and compiles it on first use.
@@ -84,21 +87,22 @@ func (in *inserts) setFor(s shape) *setInsert {
 		return known.(*setInsert)
 	}
 	l := in.layout
-	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed}
+	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed, KeyIndex: in.rules.KeyIndex, Probe: s.probes}
 	if s.pins {
 		form.Pin = l.KeyGuards().Pin
 	}
 	row := newInsertion(l, s.withID, s.expires || s.keyed)
-	set := &setInsert{delay: -1}
-	if s.replies {
+	set := &setInsert{}
+	switch {
+	case s.held:
+		set.Set = schema.DialectOf(l).(schema.HolderFinder).CompileHolderSet(l, in.waiting.holders[index(s.replaces)])
+	case s.replies:
 		set.Set = schema.DialectOf(l).(schema.ReplyInserter).CompileReplySet(l, row)
-	} else {
+	default:
 		set.Set = schema.DialectOf(l).CompileSet(l, row, form)
 	}
 	set.getters = set.Getters()
-	if spacesRows(l) && !slices.Contains(set.Names, "now") { // :now is each row's own
-		set.delay = slices.Index(set.Names, "delay")
-	}
+	set.spaced = (spacesRows(l) || s.held) && !slices.Contains(set.Names, "now") // :now is each row's own
 	in.sets.Store(s, set)
 	return set
 }
@@ -115,12 +119,15 @@ func (in *inserts) setSteps(steps []Step, rows []outgoing, replies bool) []Step 
 	return append(steps, set.Steps(schema.SetRows{
 		Len: len(rows),
 		Value: func(row, param int) any {
-			if param == set.delay {
+			if set.spaced && set.Names[param] == "delay" {
 				return rows[row].Delay + int64(row)
 			}
 			return set.getters[param](&rows[row].Values)
 		},
 		Report: func(row, result int, id any) {
+			if s.keyed && !s.held && rows[row].Unique.Waiting && (result == schema.OnceThere || result == schema.OnceUnseen) {
+				result = schema.SetMissed // the key has gained a holder, which is not locked
+			}
 			rows[row].found = result
 			rows[row].rowID = id
 		},

@@ -225,7 +225,7 @@ func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	for i := range rows {
 		o := &rows[i]
 		st := in.guards.peek
-		if st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting {
+		if st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting && !o.looked {
 			if len(st.Params) == 0 {
 				if same = append(same, o); len(same) > 1 {
 					continue

@@ -26,6 +26,7 @@ import (
 // waitingInserts holds the statements of [schema.Dialect.OnceWaiting].
 type waitingInserts struct {
 	statements  [2][2][]*schema.Statement // indexed by explicit ID and by Unique.Replace
+	holders     [2]schema.HolderForm      // the set form for holders that wait, indexed by Unique.Replace
 	look        []*schema.Statement       // see [Queue.skipDuplicate]; nil for a database with one writer
 	unsupported error                     // why there are none
 }
@@ -55,10 +56,10 @@ func newWaitingInserts(l *schema.Layout, clearsSteps bool) (all waitingInserts, 
 	}
 	waits := func(prefix string) string { return waitingCondition(l, prefix, false) }
 	replaceable := func(prefix string) string { return waitingCondition(l, prefix, clearsSteps) }
+	all.holders = [2]schema.HolderForm{{Lock: true, Condition: waits("t.")}, {Lock: true, Condition: replaceable("t."), Replace: replacement(l, clearsSteps)}}
 	for i, withID := range []bool{false, true} {
-		row := newInsertion(l, withID, true)
-		row.Add(l.Q(schema.RoleUnique), l.In(schema.RoleUnique, ":unique"))
-		for j, texts := range [][]string{d.OnceWaiting(l, row, waits, ""), d.OnceWaiting(l, row, replaceable, replacement(l, clearsSteps))} {
+		row := newInsertion(l, withID, true).WithKey(l)
+		for j, texts := range [][]string{d.OnceWaiting(l, row, waits, ""), d.OnceWaiting(l, row, replaceable, all.holders[1].Replace)} {
 			if all.statements[i][j], err = schema.CompileAll(l, texts); err != nil {
 				return all, err
 			}

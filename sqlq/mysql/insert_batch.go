@@ -44,6 +44,8 @@ func (dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout)
 		return rules, nil
 	}
 	rules.IDs = beforeTriggers == 0 && regularIDs == 1
+	rules.KeyIndex = keyIndex(l, indexes)
+	rules.Keys = rules.IDs && rules.KeyIndex != ""
 	rules.Shares = foreignKeys+triggers == 0 && !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) })
 	if !rules.Shares {
 		rules.Limit = "calls share no commits, because the table has an INSERT trigger, a foreign key or a custom unique index"
@@ -60,7 +62,10 @@ func mayConflict(l *schema.Layout, x foundIndex) bool {
 }
 
 // CompileSet implements schema.Dialect.
-func (dialect) CompileSet(_ *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
+func (d dialect) CompileSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
+	if form.Keyed {
+		return d.compileKeyedSet(l, row, form)
+	}
 	tuple, names := schema.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
 	pieces := parseTemplate(tuple).pieces
 	text := row.Head() + " VALUES ?"

@@ -181,7 +181,8 @@ func (dialect) Found(ctx context.Context, db driver.Execer, schemaName, table st
 		if strings.Contains(extra, onUpdate[1:]) {
 			c.Type += onUpdate
 		}
-		c.Default = c.Default || strings.Contains(extra, "auto_increment")
+		c.AutoIncrement = strings.Contains(extra, "auto_increment")
+		c.Default = c.Default || c.AutoIncrement
 		c.ReadOnly = strings.Contains(extra, "virtual generated") || strings.Contains(extra, "stored generated")
 		all = append(all, c)
 	}

@@ -169,19 +169,19 @@ func keyedInsert(l *schema.Layout, row, hold *schema.Insertion, more string) []s
 // KeepsApart implements schema.Dialect.
 func (dialect) KeepsApart(ctx context.Context, db driver.Execer, l *schema.Layout) (bool, error) {
 	found, err := indexesOf(ctx, db, l.Place(), l.Name)
-	for _, x := range found {
-		var names []string
-		for _, c := range x.columns {
-			if c.whole {
-				names = append(names, quote(c.name))
-			}
-		}
-		slices.Sort(names)
-		if x.unique && len(names) == len(x.columns) && slices.Equal(names, slices.Sorted(slices.Values(l.KeyColumns()))) {
-			return true, nil
+	return slices.ContainsFunc(found, func(x foundIndex) bool { return x.keepsApart(l) }), err
+}
+
+// keepsApart reports whether x is a unique index on exactly the columns of a unique key.
+func (x foundIndex) keepsApart(l *schema.Layout) bool {
+	var names []string
+	for _, c := range x.columns {
+		if c.whole {
+			names = append(names, quote(c.name))
 		}
 	}
-	return false, err
+	slices.Sort(names)
+	return x.unique && len(names) == len(x.columns) && slices.Equal(names, slices.Sorted(slices.Values(l.KeyColumns())))
 }
 
 // Expire implements schema.Dialect.

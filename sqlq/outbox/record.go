@@ -53,6 +53,13 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	if err != nil {
 		return err
 	}
+	inRuns := t.takesKeys(all) && !database.IsImpatient(tx)
+	if inRuns {
+		if err := b.findHolders(ctx, tx, true, t, all); err != nil {
+			b.invalidate() // the index may have been replaced
+			return err
+		}
+	}
 	if database.IsImpatient(tx) {
 		t.probe(all, true)
 		err = b.uncommittedKeys(ctx, tx, t, all)
@@ -67,17 +74,22 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	if done {
 		return err
 	}
-	steps, of, err := b.stepsOf(t, all)
-	if err != nil {
-		return err
+	if inRuns {
+		done, failed, err = b.tryRuns(ctx, t, all, wake, b.db.Refuses, func(work func(driver.Execer) error) error { return database.WithinStages(ctx, b.db, tx, work) })
 	}
-	steps = append(steps, wake...)
-	keyed := slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" })
-	savepoint := keyed || len(msgs) > 1 && t.fragility == schema.Sturdy
-	failed.Repeat(func() bool {
-		err = b.db.Within(ctx, tx, steps, t.fragility, savepoint)
-		return err == nil
-	})
+	var of []int
+	if !done && err == nil {
+		var steps []driver.Step
+		if steps, of, err = b.stepsOf(t, all); err != nil {
+			return err
+		}
+		keyed := slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" })
+		savepoint := keyed || len(msgs) > 1 && t.fragility == schema.Sturdy
+		failed.Repeat(func() bool {
+			err = b.db.Within(ctx, tx, append(steps, wake...), t.fragility, savepoint)
+			return err == nil
+		})
+	}
 	if err != nil {
 		switch {
 		case database.Blocked(b.db, err):
@@ -143,18 +155,27 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 	return b.commitSets(ctx, t, all, func(failed *fallback.Group) error { return b.commitEach(ctx, t, all, msgs, run, failed) })
 }
 
-// commitEach is like commit, but uses separate statements for each message. failed is the group that
-// it repeats, or nil.
-func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int, failed *fallback.Group) error {
+// commitEach is like commit for messages that have unique keys or need separate statements. failed is the
+// group that it repeats, or nil.
+func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int, failed *fallback.Group) (err error) {
+	inRuns := t.takesKeys(all) && b.findHolders(ctx, database.Primary(b.db), false, t, all) == nil // the inserts report a lasting error
 	keyed := t.probe(all, false)
-	steps, of, err := b.stepsOf(t, all)
-	if err != nil {
-		return err
+	done := false
+	if inRuns {
+		undone := func(err error) bool { return ctx.Err() == nil && database.Classify(b.db, err).Undone() }
+		done, failed, err = b.tryRuns(ctx, t, all, nil, undone, func(work func(driver.Execer) error) error { return database.InsertStages(ctx, b.db, work) })
 	}
-	failed.Repeat(func() bool {
-		err = b.db.Insert(ctx, keyed, func() []driver.Step { return steps })
-		return err == nil
-	})
+	var of []int
+	if !done && err == nil {
+		var steps []driver.Step
+		if steps, of, err = b.stepsOf(t, all); err != nil {
+			return err
+		}
+		failed.Repeat(func() bool {
+			err = b.db.Insert(ctx, keyed, func() []driver.Step { return steps })
+			return err == nil
+		})
+	}
 	if err != nil {
 		if run < schema.MaxOnce && b.stale(ctx, b.db.DB, t, err) {
 			return b.commit(ctx, msgs, run+1)

@@ -20,6 +20,7 @@ import (
 type sets struct {
 	rules         schema.SetRules // the stricter of both tables
 	records, side *schema.Set
+	sideRow       *schema.Insertion
 	commits       database.GroupCommit[struct{}, []*pendingInsert]
 }
 
@@ -40,11 +41,13 @@ func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record,
 	if t.fragility != schema.Fragile { // no trigger, constraint or custom index can make a row wait
 		rules.LockTimeout = ""
 	}
-	var form schema.SetForm
+	rules.Keys = other.Keys
+	rules.KeyIndex = other.KeyIndex
 	if rules.Guard != "" { // both statements insert, or neither does
-		form.Guard = rules.Guard + " AND " + other.Guard
+		rules.Guard += " AND " + other.Guard
 	}
-	return &sets{rules: rules, records: b.db.Dialect.CompileSet(t.records, record, form), side: b.db.Dialect.CompileSet(t.side, side, form)}, nil
+	form := schema.SetForm{Guard: rules.Guard}
+	return &sets{rules: rules, sideRow: side, records: b.db.Dialect.CompileSet(t.records, record, form), side: b.db.Dialect.CompileSet(t.side, side, form)}, nil
 }
 
 // accepts reports whether the statements can record the messages.
@@ -53,46 +56,41 @@ func (s *sets) accepts(all []*pendingInsert) bool {
 }
 
 func (a *pendingInsert) size() int {
-	return schema.RowOverhead + schema.SizeOf(a.args["id"], a.args["to"], a.args["key"], a.args["headers"], a.args["payload"])
+	return schema.RowOverhead + schema.SizeOf(a.args["id"], a.args["to"], a.args["key"], a.args["unique"], a.args["headers"], a.args["payload"])
 }
 
 // steps returns the steps that record the messages and store the result of each in found.
 func (s *sets) steps(all []*pendingInsert) (steps []driver.Step) {
-	var now any = time.Now().UnixMicro()
 	for len(all) > 0 {
-		n := 1
-		for size := all[0].size(); n < min(len(all), s.rules.Rows); n++ {
-			if size += all[n].size(); size > s.rules.Bytes {
-				break
+		run := all[:s.nextRun(all)]
+		all = all[len(run):]
+		steps = append(steps, setSteps(s.records, run, func(a *pendingInsert, result int) { a.found = result })...)
+		steps = append(steps, setSteps(s.side, run, func(a *pendingInsert, result int) {
+			if a.found != result {
+				a.found = schema.SetPartial
 			}
-		}
-		chunk := all[:n]
-		all = all[n:]
-		for _, set := range []*schema.Set{s.records, s.side} {
-			steps = append(steps, set.Steps(schema.SetRows{
-				Len: n,
-				Value: func(row, param int) any {
-					switch name := set.Names[param]; name {
-					case "now":
-						return now
-					case "waiting":
-						return stateWaiting
-					default:
-						return chunk[row].args[name]
-					}
-				},
-				Report: func(row, result int, _ any) {
-					a := chunk[row]
-					if set == s.records {
-						a.found = result
-					} else if a.found != result {
-						a.found = schema.SetPartial
-					}
-				},
-			})...)
-		}
+		})...)
 	}
 	return steps
+}
+
+// setSteps returns the steps of one statement for the messages.
+func setSteps(set *schema.Set, run []*pendingInsert, report func(a *pendingInsert, result int)) []driver.Step {
+	var now any = time.Now().UnixMicro()
+	return set.Steps(schema.SetRows{
+		Len: len(run),
+		Value: func(row, param int) any {
+			switch name := set.Names[param]; name {
+			case "now":
+				return now
+			case "waiting":
+				return stateWaiting
+			default:
+				return run[row].args[name]
+			}
+		},
+		Report: func(row, result int, _ any) { report(run[row], result) },
+	})
 }
 
 // recordSets is record with set statements. It returns false, having written nothing, if the

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
@@ -68,6 +69,8 @@ type pendingInsert struct {
 	texts     []string  // its statements
 	resultAt  int       // the index of the statement that sets found; -1 without a key
 	guards    [2]string // run before and after the statements, unless empty
+	looked    bool      // see [Box.findHolders]; texts is nil for a duplicate
+	keyInSet  bool      // a set statement can insert its key
 	found     int       // see [schema.OnceDone]
 	noRecord  bool      // no record was inserted
 	noSideRow bool      // no side table row was inserted
@@ -144,7 +147,7 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 func (t *tables) probe(all []*pendingInsert, impatient bool) (keyed bool) {
 	for _, a := range all {
 		switch {
-		case a.Key == "":
+		case a.Key == "", a.texts == nil:
 			continue
 		case impatient && t.keyed.Lock == "": // the server limits the waits
 		case a.For > 0 && impatient:
@@ -184,22 +187,27 @@ func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, 
 // are not sent before it ends.
 func (b *Box) pin(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert) error {
 	var steps []driver.Step
-	for _, a := range all {
-		if a.Key == "" || a.For > 0 || t.keyed.Peek == "" {
-			continue
-		}
-		s, err := b.store.Step(t.keyed.Peek, a.args)
+	all = slices.DeleteFunc(slices.Clone(all), func(a *pendingInsert) bool { return a.Key == "" || a.For > 0 || a.looked || t.keyed.Peek == "" })
+	for len(all) > 0 {
+		s, err := b.store.Step(t.keyed.Peek, all[0].args)
 		if err != nil {
 			return err
 		}
+		same := all[:1]
+		if len(s.Args) == 0 { // it has one answer for all messages
+			same = all
+		}
+		all = all[len(same):]
 		s.Rows = func(rows driver.Rows) (err error) {
 			var absent, pins int64
 			if rows.Next() {
 				err = rows.Scan(&absent, &pins)
 			}
-			a.args["absent"] = absent
-			if pins == 1 {
-				a.guards[1] = t.keyed.Pin
+			for _, a := range same {
+				a.args["absent"] = absent
+				if pins == 1 {
+					a.guards[1] = t.keyed.Pin
+				}
 			}
 			return err
 		}

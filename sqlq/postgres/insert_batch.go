@@ -34,8 +34,7 @@ func (d dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layou
 	if err := errors.Join(err, rows.Err(), rows.Close()); err != nil {
 		return rules, err
 	}
-	text := func(r schema.Role) bool { return !l.Has(r) || l.Column(r).Kind == schema.KindText }
-	rules.Keys = exact && text(schema.RoleUnique) && text(schema.RoleGroup)
+	rules.Keys = exact && l.HasTextKeys()
 	rules.LockTimeout = d.KeyGuards(l, "").Probe
 	if keeps {
 		rules.Rows = 1000
@@ -116,8 +115,7 @@ func compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetFor
 	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", id, l.Ref(), l.HoldsKey()))
 	keyParams := len(p.names)
 	keys := p.rows()
-	row.Add(l.Q(schema.RoleUnique), l.In(schema.RoleUnique, ":unique"))
-	insert := p.bind(row.Select(""))
+	insert := p.bind(row.WithKey(l).Select(""))
 	text := fmt.Sprintf("WITH settle_held AS MATERIALIZED (SELECT %s AS ok, ARRAY(SELECT (%s) FROM %s) AS ids), ", form.Guard, holder, keys) +
 		fmt.Sprintf("settle_new AS (%s FROM %s WHERE (SELECT ok FROM settle_held) AND s.settle_holder IS NULL %s DO NOTHING ",
 			insert, p.rows("unnest((SELECT ids FROM settle_held)) AS settle_holder"), onKey(l)) +
@@ -137,6 +135,29 @@ func compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetFor
 			steps = append(steps, driver.Step{SQL: pin, Args: args[:keyParams]})
 		}
 		return steps
+	}}
+}
+
+// CompileHolderSet implements schema.HolderFinder. The lateral subquery runs for one row after the other, and
+// evaluates the condition for the version that it has locked.
+func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schema.Set {
+	var p setParams
+	lock := ""
+	if form.Lock {
+		lock = " FOR NO KEY UPDATE"
+	}
+	id := "t." + l.Q(schema.RoleID)
+	holder := p.bind(fmt.Sprintf("SELECT %s AS settle_row, %s AS settle_id, CASE WHEN %s THEN 1 ELSE 0 END AS settle_meets FROM %s AS t WHERE %s LIMIT 1%s",
+		id, l.Out(schema.RoleID, "t"), form.Condition, l.Ref(), l.HasKey(":group"), lock))
+	replace := p.bind(form.Replace)
+	from := fmt.Sprintf("%s, LATERAL (%s) AS h", p.rows("generate_series(0, cardinality("+p.arrays[0]+") - 1) AS settle_n"), holder)
+	const result = "s.settle_n, h.settle_id, h.settle_meets"
+	text := "SELECT " + result + " FROM " + from
+	if replace != "" {
+		text = fmt.Sprintf("UPDATE %s AS t SET %s FROM %s WHERE %s = h.settle_row AND h.settle_meets = 1 RETURNING %s", l.Ref(), replace, from, id, result)
+	}
+	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []driver.Step {
+		return []driver.Step{{SQL: text, Args: p.args(rows), Rows: rows.ReadHolders}}
 	}}
 }
 

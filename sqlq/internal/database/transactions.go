@@ -138,7 +138,7 @@ func (db *Database) Within(ctx context.Context, tx driver.Execer, steps []driver
 
 // withSavepoint runs steps inside a savepoint.
 func (db *Database) withSavepoint(ctx context.Context, tx driver.Execer, steps []driver.Step) error {
-	set, back, let := db.Dialect.Savepoint("settle_within")
+	set, _, let := db.Dialect.Savepoint(withinSavepoint)
 	all := append(append(make([]driver.Step, 0, len(steps)+2), driver.Step{SQL: set}), steps...)
 	if let != "" {
 		all = append(all, driver.Step{SQL: let})
@@ -151,6 +151,36 @@ func (db *Database) withSavepoint(ctx context.Context, tx driver.Execer, steps [
 	if errors.As(err, &at) {
 		err = &driver.StepError{Index: min(max(at.Index-1, 0), len(steps)-1), Err: at.Err}
 	}
+	return db.undo(ctx, tx, err)
+}
+
+const withinSavepoint = "settle_within"
+
+// WithinStages is like [Database.Within] with a savepoint, for statements that depend on the results of earlier ones.
+func WithinStages(ctx context.Context, db *Database, tx driver.Execer, work func(driver.Execer) error) (err error) {
+	defer func() { db.observe(err) }()
+	set, _, let := db.Dialect.Savepoint(withinSavepoint)
+	if _, err := tx.Exec(ctx, set); err != nil {
+		return TxAborted(err)
+	}
+	if err = work(tx); err == nil && let != "" {
+		_, err = tx.Exec(ctx, let)
+	}
+	if err == nil {
+		return nil
+	}
+	return db.undo(ctx, tx, err)
+}
+
+// InsertStages is like [WithinStages] in a durable transaction of its own. Unlike [Database.Insert], it does not retry
+// while another transaction holds a lock.
+func InsertStages(ctx context.Context, db *Database, work func(driver.Execer) error) error {
+	return unconfirmed(CommitLimited(ctx, db, work))
+}
+
+// undo rolls back to the savepoint after err, and returns the error for the caller.
+func (db *Database) undo(ctx context.Context, tx driver.Execer, err error) error {
+	_, back, let := db.Dialect.Savepoint(withinSavepoint)
 	_, gone := tx.Exec(ctx, back)
 	if gone == nil && let != "" {
 		_, gone = tx.Exec(ctx, let)

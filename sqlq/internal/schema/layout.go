@@ -43,7 +43,8 @@ type Column struct {
 
 	Labels []string // the values of an enum column
 
-	Parted bool // the table is partitioned
+	Parted        bool // the table is partitioned
+	AutoIncrement bool // the default is MySQL's AUTO_INCREMENT
 }
 
 // Kind is how the values of a column are handled.

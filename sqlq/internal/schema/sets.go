@@ -19,7 +19,9 @@ type SetRules struct {
 	Bytes int    // the most bytes of values in one statement
 	Guard string // a condition that the table discards no rows; empty if it never can
 	IDs   bool   // [SetForm.IDs] is supported
-	Keys  bool   // [SetForm.Keyed] is supported
+	Keys  bool   // [SetForm.Keyed] and [HolderFinder] are supported
+	// KeyIndex names the index of unique keys, if a set may get only keys that [Layout.FindHolders] has found free.
+	KeyIndex string
 
 	Shares bool // unrelated callers may share a transaction
 	// LockTimeout, if set, runs first in a shared transaction. It ends a wait for a lock that only
@@ -60,6 +62,9 @@ type SetForm struct {
 	IDs   bool   // report the id of each row
 	Keyed bool   // skip the rows whose key :unique is taken; no key occurs twice in the set
 	Pin   string // [KeyGuards].Pin, to run for each row after the insert
+
+	KeyIndex string // see [SetRules]
+	Probe    bool   // [KeyGuards].Probe has run for the first row, and must cover the others too
 }
 
 // Set is a compiled set statement.
@@ -84,6 +89,7 @@ func (s *Set) Getters() []func(*Values) any {
 const (
 	SetSkipped = -2 // the guard failed, so the row was not inserted
 	SetPartial = -3 // some rows of the set were discarded despite the guard
+	SetMissed  = -5 // the row's key has an unexpected holder, so the row needs its own statements
 )
 
 // ErrSetPartial is the error of the rows that have the result [SetPartial].

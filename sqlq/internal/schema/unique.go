@@ -111,9 +111,19 @@ func UniqueInsertSQL(l *Layout, once UniqueInsertFunc, row *Insertion, timed boo
 	if timed {
 		return once(l, row, HoldRow(l))
 	}
-	with := Insertion{Into: row.Into, Columns: slices.Clone(row.Columns), Values: slices.Clone(row.Values)}
+	return once(l, row.WithKey(l), nil)
+}
+
+// WithKey returns a copy of the insertion that also stores the key :unique.
+func (i *Insertion) WithKey(l *Layout) *Insertion {
+	with := &Insertion{Into: i.Into, Columns: slices.Clone(i.Columns), Values: slices.Clone(i.Values)}
 	with.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
-	return once(l, &with, nil)
+	return with
+}
+
+// HasTextKeys reports whether the table has a Unique column, and all of its [Layout.KeyColumns] are text.
+func (l *Layout) HasTextKeys() bool {
+	return l.Has(RoleUnique) && l.Column(RoleUnique).Kind == KindText && (!l.Has(RoleGroup) || l.Column(RoleGroup).Kind == KindText)
 }
 
 // CheckUnique validates the Unique field of a message, independently of any table.
@@ -162,6 +172,8 @@ type KeyGuards struct {
 	// Pin runs after that insert. It takes a shared lock on the waiting message that has the key,
 	// so that no consumer claims it until the transaction ends. It skips a message that is running.
 	Pin string
+	// Pinned is the condition that Pin locks a row t.
+	Pinned string
 	// Probe runs before the insert in a transaction of our own. It makes the transaction fail with
 	// an error that [Dialect.Taken] recognizes, instead of waiting for another that holds the key.
 	// ProbeHold is the same for a key with a hold.
@@ -193,7 +205,9 @@ func (l *Layout) KeyGuards(conditions ...string) KeyGuards {
 	for _, c := range conditions {
 		waiting += " AND " + c
 	}
-	return d.KeyGuards(l, waiting)
+	guards := d.KeyGuards(l, waiting)
+	guards.Pinned = waiting
+	return guards
 }
 
 // HasKey returns the condition that a row t has the key :unique in the group that the parameter

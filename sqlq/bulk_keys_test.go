@@ -1,0 +1,309 @@
+package sqlq_test
+
+import (
+	"context"
+	"database/sql"
+	sqldriver "database/sql/driver"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"strings"
+	"testing"
+
+	mysqldriver "github.com/go-sql-driver/mysql"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/mysql"
+	"github.com/settlemq/settle/sqlq/outbox"
+	"github.com/settlemq/settle/sqlq/postgres"
+)
+
+var keyScopes = map[string]settle.Unique{"default": {}, "waiting": {Scope: settle.UniqueWhileWaiting}, "replace": {Replace: true}}
+
+// bulkDatabase is a database whose statements are counted.
+type bulkDatabase struct {
+	*engine.Database
+	sent   *sqltest.Tally
+	handle outbox.DB
+	// callers begin a transaction of the application, and commit it after work.
+	callers map[string]func(t *testing.T, work func(engine.Execer))
+}
+
+// tracingConnector stands for a wrapper of the driver, which gets values as parameters.
+type tracingConnector struct{ sqldriver.Connector }
+
+func eachBulkServer(t *testing.T, test func(*testing.T, bulkDatabase)) {
+	services.Extended(t)
+	t.Parallel()
+	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			b := bulkDatabase{callers: make(map[string]func(*testing.T, func(engine.Execer)))}
+			add := func(name string, pool *sql.DB, adapt func(*sql.Tx) engine.Execer) {
+				b.callers[name] = func(t *testing.T, work func(engine.Execer)) {
+					tx, err := pool.BeginTx(t.Context(), nil)
+					require.NoError(t, err)
+					defer func() { _ = tx.Rollback() }()
+					work(b.sent.On(adapt(tx)))
+					require.NoError(t, tx.Commit())
+				}
+			}
+			url := sqltest.NewDatabase(t, kind)
+			if kind == sqltest.Postgres {
+				db, err := postgres.Open(url, postgres.Options{})
+				require.NoError(t, err)
+				t.Cleanup(func() { require.NoError(t, db.Close()) })
+				b.Database, b.handle = db.Database(), db
+				add("tx", db.SQL(), postgres.SQLTx)
+			} else {
+				db, err := mysql.Open(url, mysql.Options{})
+				require.NoError(t, err)
+				config, err := mysqldriver.ParseDSN(url)
+				require.NoError(t, err)
+				connector, err := mysqldriver.NewConnector(config)
+				require.NoError(t, err)
+				traced := sql.OpenDB(tracingConnector{connector})
+				t.Cleanup(func() { require.NoError(t, traced.Close()); require.NoError(t, db.Close()) })
+				b.Database, b.handle = db.Database(), db
+				add("tx", db.SQL(), mysql.Tx)
+				add("traced", traced, mysql.Tx)
+			}
+			sqltest.FailOnFallback(t, b.Database)
+			b.sent = sqltest.CountStatements(b.Database)
+			test(t, b)
+		})
+	}
+}
+
+// ways returns the names of the callers, and "own" for a call without a transaction.
+func (b bulkDatabase) ways() (all []string) {
+	for name := range b.callers {
+		all = append(all, name)
+	}
+	return append(all, "own")
+}
+
+func (b bulkDatabase) enqueue(t *testing.T, way string, q *engine.Queue, msgs ...settle.Message) (receipts []sqlq.Receipt) {
+	var err error
+	if way == "own" {
+		receipts, err = q.Enqueue(t.Context(), msgs...)
+	} else {
+		b.callers[way](t, func(tx engine.Execer) { receipts, err = q.EnqueueIn(t.Context(), tx, msgs...) })
+	}
+	require.NoError(t, err)
+	return receipts
+}
+
+// keyedMessages returns n messages whose keys and bodies differ in length. Some are not ASCII.
+func keyedMessages(scope settle.Unique, prefix, version string, n int) []settle.Message {
+	msgs := make([]settle.Message, n)
+	for i := range msgs {
+		scope.Key = fmt.Sprint(prefix, n-i, strings.Repeat("é'?", i%3))
+		msgs[i] = settle.Message{Unique: scope, Body: []byte(version + strings.Repeat("\xff\x00", i%7*i)), Priority: i % 2}
+		if i%2 == 1 {
+			msgs[i].Headers = settle.Headers{"version": version + strings.Repeat("ü", i)}
+		}
+	}
+	return msgs
+}
+
+// describe returns the jobs of the receipts, with ids replaced by their order of appearance.
+func describe(t *testing.T, q *engine.Queue, receipts []sqlq.Receipt) (all []string) {
+	var ids []string
+	for _, r := range receipts {
+		if !slices.Contains(ids, r.ID) {
+			ids = append(ids, r.ID)
+		}
+		info, err := q.Get(t.Context(), r.ID)
+		require.NoError(t, err)
+		m := info.Message
+		all = append(all, fmt.Sprintf("%d %t %v %d %.6q %x %d", slices.Index(ids, r.ID), r.Duplicate, info.State, info.Attempts, m.Body, crc32.ChecksumIEEE(fmt.Append(m.Body, m.Headers)), m.Priority))
+	}
+	return all
+}
+
+func binaryID(db *engine.Database) string {
+	if db.Dialect.Name() == sqltest.Postgres {
+		return "uuid"
+	}
+	return "binary(16)"
+}
+
+func TestEnqueue_ManyKeysHaveTheResultsOfSingleCalls(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		for n, idType := range []string{"", "varchar(64)", binaryID(b.Database)} {
+			for name, scope := range keyScopes {
+				results := make(map[string][]string)
+				for _, way := range append(b.ways(), "singly") {
+					table := sqlq.Jobs(fmt.Sprint("jobs", n), name+way)
+					table.IDType = idType
+					q := sqltest.Create(t, b.Database, table)
+					receipts := b.enqueue(t, "own", q, keyedMessages(scope, "running", "old", 2)...)
+					sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 2)
+					receipts = append(receipts, b.enqueue(t, "own", q, keyedMessages(scope, "waiting", "old", 9)...)...)
+
+					fresh, waiting := keyedMessages(scope, "free", "new", 9), keyedMessages(scope, "waiting", "new", 9)
+					waiting[3].Body = []byte(strings.Repeat("large\xff", 20_000))
+					waiting[3].Headers["large"] = strings.Repeat("ü", 10_000)
+					waiting[6].Body = []byte(strings.Repeat("medium\xff", 5000))
+					fresh[1].Unique.Key += strings.Repeat("€", 200)
+					msgs := slices.Concat(fresh[:4], keyedMessages(scope, "running", "new", 2), waiting[:5], fresh[4:5], waiting[5:], []settle.Message{{Body: []byte("no key")}}, fresh[5:])
+					for _, body := range []string{"first", "second", "third", "last"} {
+						msgs = append(msgs, keyedMessages(scope, "repeated", body, 2)...)
+					}
+					if way == "singly" {
+						for _, m := range msgs {
+							receipts = append(receipts, b.enqueue(t, "own", q, m)...)
+						}
+					} else {
+						receipts = append(receipts, b.enqueue(t, way, q, msgs...)...)
+					}
+					results[way] = describe(t, q, receipts)
+					if idType == "" {
+						inserted := slices.DeleteFunc(receipts, func(r sqlq.Receipt) bool { return r.Duplicate })
+						assert.True(t, slices.IsSortedFunc(inserted, func(a, b sqlq.Receipt) int {
+							return strings.Compare(fmt.Sprintf("%9s", a.ID), fmt.Sprintf("%9s", b.ID))
+						}), "%s %s", name, way)
+					}
+				}
+				for way, got := range results {
+					assert.Equal(t, results["singly"], got, "%s %s %s", name, way, idType)
+				}
+			}
+		}
+	})
+}
+
+func TestEnqueue_ManyKeysTakeFewStatements(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
+		b.enqueue(t, "own", q, keyedMessages(settle.Unique{}, "reads the table", "", 1)...)
+		for name, scope := range keyScopes {
+			for _, way := range b.ways() {
+				for _, duplicate := range []bool{false, true} {
+					sent := b.sent.During(func() {
+						for _, r := range b.enqueue(t, way, q, keyedMessages(scope, name+way, "", 200)...) {
+							require.Equal(t, duplicate, r.Duplicate)
+						}
+					})
+					assert.LessOrEqual(t, sent, 8, "%s %s, duplicates: %t", name, way, duplicate)
+				}
+			}
+		}
+	})
+}
+
+// meddling runs a function after the first batch, which is the search for holders.
+type meddling struct {
+	engine.Execer
+	after *func()
+}
+
+func (m meddling) Batch(ctx context.Context, steps []engine.Step) error {
+	err := m.Execer.Batch(ctx, steps)
+	if after := *m.after; after != nil {
+		*m.after = nil
+		after()
+	}
+	return err
+}
+
+func TestEnqueueIn_ManyKeysWhoseHoldersChangeMeanwhile(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		for name, scope := range keyScopes {
+			q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", name))
+			msgs := keyedMessages(scope, "k", "new", 12)
+			old := keyedMessages(scope, "k", "old", 12)
+			held := b.enqueue(t, "own", q, old[:6]...)
+			c := sqltest.Open(t, q, settle.Registration{})
+			var appeared, receipts []sqlq.Receipt
+			var running string
+			after := func() {
+				sqltest.Exec(t, b.Database, "DELETE FROM jobs WHERE id = "+held[0].ID)
+				running = sqltest.Receive(t, c, 1)[0].ID
+				appeared = b.enqueue(t, "own", q, old[8])
+			}
+			require.NoError(t, b.Transact(t.Context(), b.DB, func(tx engine.Execer) (err error) {
+				receipts, err = q.EnqueueIn(t.Context(), meddling{tx, &after}, msgs...)
+				return err
+			}))
+			for i, r := range receipts {
+				keeps := i > 0 && i < 6 && (held[i].ID != running || name == "default")
+				assert.Equal(t, keeps || i == 8, r.Duplicate, "%s %d", name, i)
+				holder, err := q.GetUnique(t.Context(), msgs[i].Unique.Key)
+				require.NoError(t, err)
+				assert.Equal(t, holder.ID, r.ID, "%s %d", name, i)
+				assert.Equal(t, scope.Replace || !r.Duplicate, strings.HasPrefix(string(holder.Message.Body), "new"), "%s %d", name, i)
+			}
+			assert.Equal(t, appeared[0].ID, receipts[8].ID, name)
+		}
+	})
+}
+
+func TestEnqueueIn_ManyKeysLockOnlyTheirHolders(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		for name, scope := range keyScopes {
+			q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", name))
+			msgs := keyedMessages(scope, "k", "", 20)
+			b.enqueue(t, "own", q, msgs[:10]...)
+			free := b.enqueue(t, "own", q, settle.Message{})
+			b.callers["tx"](t, func(tx engine.Execer) {
+				require.NoError(t, q.PublishIn(t.Context(), tx, msgs...))
+				assert.Equal(t, free[0].ID, sqltest.One[string](t, b.Database, "SELECT id FROM jobs WHERE queue = '"+name+"' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"))
+
+				ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+				defer cancel()
+				others := slices.Concat(keyedMessages(scope, "a", "", 9), keyedMessages(scope, "k1-", "", 9), keyedMessages(scope, "z", "", 9), []settle.Message{{}})
+				require.NoError(t, q.Publish(ctx, others...), name)
+			})
+		}
+	})
+}
+
+func TestRecord_ManyKeysTakeFewStatements(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		box := outbox.New(b.handle, outbox.Standard("outbox"), outbox.Options{})
+		require.NoError(t, box.CreateTable(t.Context()))
+		publish := func(way string, msgs []settle.Message) (err error) {
+			if way == "own" {
+				return box.Publisher().Publish(t.Context(), msgs...)
+			}
+			b.callers[way](t, func(tx engine.Execer) { err = box.Record(t.Context(), tx, msgs...) })
+			return err
+		}
+		require.NoError(t, publish("own", []settle.Message{{To: "reads the tables"}}))
+		for _, way := range b.ways() {
+			msgs := keyedMessages(settle.Unique{Tell: true}, way, "", 200)
+			var earlier []settle.Message
+			for i := range msgs {
+				msgs[i].To = way
+				if i%2 == 0 {
+					earlier = append(earlier, msgs[i])
+				}
+			}
+			msgs = append(msgs, settle.Message{To: way}, settle.Message{To: way}, msgs[199])
+			assert.LessOrEqual(t, b.sent.During(func() { require.NoError(t, publish(way, earlier)) }), 8, way)
+			var err error
+			assert.LessOrEqual(t, b.sent.During(func() { err = publish(way, msgs) }), 20, way)
+			for i, err := range settle.PublishErrors(err, len(msgs)) {
+				if i < 200 && i%2 == 0 || i == 202 {
+					assert.ErrorIs(t, err, settle.ErrDuplicate, "%s %d", way, i)
+				} else {
+					assert.NoError(t, err, "%s %d", way, i)
+				}
+			}
+		}
+		pending, err := box.Publisher().(interface {
+			Pending(context.Context) ([]settle.Message, error)
+		}).Pending(t.Context())
+		require.NoError(t, err)
+		assert.Len(t, pending, 1+202*len(b.ways()))
+		assert.Equal(t, len(pending), sqltest.One[int](t, b.Database, "SELECT COUNT(*) FROM outbox"))
+	})
+}
