@@ -3,7 +3,6 @@ package batch
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -129,24 +129,28 @@ func (s *store) memberPage(ctx context.Context, id, deadTable string, q MemberQu
 		prefix = inDeadTable
 		category = fmt.Sprint(isDead)
 	}
-	from := s.members(deadTable, ":id")
+	wanted := fmt.Sprintf(" AND %s BETWEEN %d AND %d", category, categories[q.State].first, categories[q.State].last)
 	if q.State == MemberPending {
-		from = s.unprocessed(deadTable, ":id")
+		wanted += " AND " + s.column(schema.RoleProcessedAt) + " IS NULL"
 	}
-	from += fmt.Sprintf(" AND %s BETWEEN %d AND %d", category, categories[q.State].first, categories[q.State].last)
 	args := schema.Args{"id": id}
 	rowID := fmt.Sprintf("COALESCE(%s, %[1]s)", s.column(schema.RoleID)) // the primary key would scan the whole table
+	sources := []string{s.members(deadTable, ":id")}
 	if q.After != "" && q.After != prefix {
 		last, hasPrefix := strings.CutPrefix(q.After, prefix)
 		args["after"], err = s.layout.Column(schema.RoleID).ParseID(last)
 		if err != nil || !hasPrefix {
 			return nil, "", settle.Permanent(s.reject(settingname.After, fmt.Sprintf("invalid position %.40q", q.After), "pass the next value of the previous page"))
 		}
-		from += fmt.Sprintf(" AND %s > %s", rowID, s.layout.In(schema.RoleID, ":after"))
+		// The index of batches is not in the order of the ids, so it is read for all members. Most pages are in the next rows.
+		all := fmt.Sprintf("%s AND %s > %s", sources[0], rowID, s.layout.In(schema.RoleID, ":after"))
+		sources = []string{s.nextRows(deadTable, q.Limit+1), s.nextRows(deadTable, maxSpread*(q.Limit+1)), all}
 	}
-	refs, err := s.refs(ctx, category, fmt.Sprintf("%s ORDER BY %s LIMIT %d", from, rowID, q.Limit+1), args)
-	if err != nil {
-		return nil, "", err
+	var refs []memberRef
+	for i := 0; i < len(sources) && len(refs) <= q.Limit; i++ {
+		if refs, err = s.refs(ctx, category, fmt.Sprintf("%s%s ORDER BY %s LIMIT %d", sources[i], wanted, rowID, q.Limit+1), args); err != nil {
+			return nil, "", err
+		}
 	}
 	if len(refs) > q.Limit {
 		refs = refs[:q.Limit]
@@ -155,8 +159,22 @@ func (s *store) memberPage(ctx context.Context, id, deadTable string, q MemberQu
 			next += schema.IDText(refs[q.Limit-1].id)
 		}
 	}
-	page, err = s.reader(deadTable).read(ctx, refs)
+	page, err = s.readMembers(ctx, deadTable, refs)
 	return page, next, err
+}
+
+// maxSpread is how many rows a page reads for each member before it turns to the index of batches.
+const maxSpread = 16
+
+// nextRows selects the members t of the batch :id among the n rows that follow the row :after.
+func (s *store) nextRows(deadTable string, n int) string {
+	columns := s.stateColumns() + ", " + s.column(schema.RoleFinalState)
+	if deadTable != "" { // it need not have the others
+		columns = fmt.Sprintf("%s, %s, %s", s.column(schema.RoleID), s.group(), s.column(schema.RoleBatch))
+	}
+	table := schema.QuotedName(s.db.Dialect, s.layout.Place(), cmp.Or(deadTable, s.layout.Name))
+	return fmt.Sprintf("(SELECT %s FROM %s AS t WHERE %s > %s ORDER BY %[3]s LIMIT %[5]d) AS t WHERE %s = :id",
+		columns, table, s.column(schema.RoleID), s.layout.In(schema.RoleID, ":after"), n, s.column(schema.RoleBatch))
 }
 
 // memberRef identifies a member.
@@ -178,38 +196,40 @@ func (s *store) refs(ctx context.Context, category, from string, args schema.Arg
 	return found, err
 }
 
-// memberReader reads members from the queues of one table. It lives for one call.
-type memberReader struct {
-	db     *engine.Database
-	table  sqlq.Table
-	queues map[string]*engine.Queue // each reads the table's columns once
-}
-
-// reader returns a reader of the job table, or of a dead-letter table.
-func (s *store) reader(deadTable string) *memberReader {
-	r := &memberReader{db: s.db, table: s.Table(), queues: make(map[string]*engine.Queue)}
-	r.table.Name = cmp.Or(deadTable, r.table.Name)
-	return r
-}
-
-func (r *memberReader) queue(name string) *engine.Queue {
-	if r.queues[name] == nil {
-		t := r.table
+// queue returns a queue of the job table, or of a dead-letter table. The store keeps it, so that it reads the
+// table's columns once.
+func (s *store) queue(deadTable, name string) *engine.Queue {
+	key := [2]string{deadTable, name}
+	q, ok := s.queues.Load(key)
+	if !ok {
+		t := s.Table()
+		t.Name = cmp.Or(deadTable, t.Name)
 		t.GroupValue = cmp.Or(name, t.GroupValue)
-		r.queues[name] = engine.NewQueue(r.db, t)
+		q, _ = s.queues.LoadOrStore(key, engine.NewQueue(s.db, t))
 	}
-	return r.queues[name]
+	return q.(*engine.Queue)
 }
 
-// read returns the members that still exist.
-func (r *memberReader) read(ctx context.Context, refs []memberRef) (all []Member, err error) {
+// readMembers returns the members that still exist, with one query for each of their queues.
+func (s *store) readMembers(ctx context.Context, deadTable string, refs []memberRef) (all []Member, err error) {
+	ids := make(map[string][]any)
 	for _, ref := range refs {
-		info, err := r.queue(ref.queue).Get(ctx, schema.IDText(ref.id))
-		if errors.Is(err, sqlq.ErrNotFound) {
-			continue
-		}
+		ids[ref.queue] = append(ids[ref.queue], ref.id)
+	}
+	infos := make(map[string]*sqlq.Info, len(refs))
+	for queue, ids := range ids {
+		found, err := s.queue(deadTable, queue).TableJobs().(admin.TableJobs).Queue.GetAll(ctx, ids)
 		if err != nil {
 			return nil, err
+		}
+		for i := range found {
+			infos[found[i].ID] = &found[i]
+		}
+	}
+	for _, ref := range refs {
+		info := infos[schema.IDText(ref.id)]
+		if info == nil {
+			continue
 		}
 		if ref.category != isPending {
 			info.Final = finalStates[ref.category]
@@ -218,7 +238,7 @@ func (r *memberReader) read(ctx context.Context, refs []memberRef) (all []Member
 		if ref.category == isDead {
 			info.State = sqlq.StateDead
 		}
-		all = append(all, Member{info, jobState(&info)})
+		all = append(all, Member{*info, jobState(info)})
 	}
 	return all, nil
 }

@@ -77,8 +77,7 @@ func (b *Batch) Stalled(ctx context.Context) (stall *Stall, err error) {
 // stallCheck is one search for stalled batches.
 type stallCheck struct {
 	*store
-	now      time.Time // by the database's clock
-	reader   *memberReader
+	now      time.Time                // by the database's clock
 	activity map[string]queueActivity // by queue
 }
 
@@ -100,7 +99,7 @@ func (b *idleBatch) advance(at time.Time) (recent bool) {
 
 // stalled checks one batch, or all if id is empty. It also returns the database's time.
 func (s *store) stalled(ctx context.Context, id string) (stalls []Stall, now time.Time, err error) {
-	c := &stallCheck{store: s, reader: s.reader(""), activity: make(map[string]queueActivity)}
+	c := &stallCheck{store: s, activity: make(map[string]queueActivity)}
 	idle, err := c.idleBatches(ctx, id)
 	if err != nil {
 		return nil, c.now, err

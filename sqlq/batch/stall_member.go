@@ -19,7 +19,7 @@ const repeatedFailures = 3
 
 // examineMembers returns the evidence of the first member that is stuck, or nil.
 func (c *stallCheck) examineMembers(ctx context.Context, b *idleBatch, refs []memberRef) (*Stall, error) {
-	members, err := c.reader.read(ctx, refs)
+	members, err := c.readMembers(ctx, "", refs)
 	if err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ func (c *stallCheck) activityOf(ctx context.Context, queue string) (a queueActiv
 		return known, nil
 	}
 	first := func(state sqlq.JobState) *sqlq.Job {
-		page, failed := c.reader.queue(queue).Jobs(ctx, sqlq.JobQuery{JobFilter: sqlq.JobFilter{State: state}, Limit: 1, Preview: 1})
+		page, failed := c.queue("", queue).Jobs(ctx, sqlq.JobQuery{JobFilter: sqlq.JobFilter{State: state}, Limit: 1, Preview: 1})
 		err = cmp.Or(err, failed)
 		if len(page.Jobs) == 0 {
 			return nil

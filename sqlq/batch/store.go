@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -11,7 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
-// store runs SQL on the job table and the tables of its batches. It is immutable. A Batches caches
+// store runs SQL on the job table and the tables of its batches. It is safe for concurrent use. A Batches caches
 // it until a table may have changed.
 type store struct {
 	*Batches
@@ -19,6 +20,7 @@ type store struct {
 	side           table.Table    // binds the parameters
 	batches, parts string         // the quoted names of the tables
 	hint           string         // follows the job table's alias, to force its index of batches
+	queues         sync.Map       // see [store.queue]
 }
 
 // open returns the cached store, or reads the tables on ex.

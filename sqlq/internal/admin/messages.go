@@ -28,6 +28,26 @@ func (q *Queue) GetIn(ctx context.Context, tx driver.Execer, id string) (sqlq.In
 	})
 }
 
+// GetAll returns the messages that exist among the row ids, in their order. Like engine.Queue.Get, it confirms on
+// the primary that one is missing.
+func (q *Queue) GetAll(ctx context.Context, ids []any) ([]sqlq.Info, error) {
+	found, err := database.Confirm(q.db, sqlq.ErrNotFound, func(ex driver.Execer) ([]sqlq.Info, error) {
+		m, err := q.messages(ctx, ex, "")
+		if err != nil {
+			return nil, err
+		}
+		found, err := m.some(ctx, ex, ids)
+		if err == nil && len(found) < len(ids) {
+			err = sqlq.ErrNotFound
+		}
+		return found, m.failed("reading messages", err)
+	})
+	if errors.Is(err, sqlq.ErrNotFound) {
+		return found, nil
+	}
+	return found, err
+}
+
 // GetUniqueIn returns the message that has a unique key. It also finds a job whose key an earlier
 // release has stored without escaping.
 func (q *Queue) GetUniqueIn(ctx context.Context, tx driver.Execer, key string) (sqlq.Info, error) {
