@@ -29,7 +29,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			keyed = true
 		}
 	}
-	for len(todo) > 0 {
+	for sifted := false; len(todo) > 0; {
 		var of []int
 		var sets bool
 		err := q.call(ctx, "publishing", func() error {
@@ -46,6 +46,13 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		})
 		bad, _ := errors.AsType[*driver.StepError](err)
 		noRow := bad == nil || bad.Index >= len(of) // the error names no row, as when the commit fails
+		if !noRow && !sifted && len(todo) > siftRows && !driver.IsUnsure(err) && q.db.Refuses(err) {
+			sifted = true
+			if rest := q.sift(ctx, in, todo); len(rest) < len(todo) {
+				todo = rest
+				continue
+			}
+		}
 		switch {
 		case err == nil:
 			again := q.reportResults(ctx, q.db.DB, in, todo)
@@ -80,6 +87,25 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		todo = append(todo[:i:i], todo[i+1:]...)
 	}
 	return nil
+}
+
+// siftRows is how many rows sift inserts at a time. A rejection repeats only those.
+const siftRows = 32
+
+var errSifted = errors.New("the rows were inserted only as a trial")
+
+// sift fails the rows that the database rejects, and returns the others. It finds them all in one transaction that it
+// rolls back, where a commit would start again after each. If the trial fails, the next commit finds the cause.
+func (q *Queue) sift(ctx context.Context, in *inserts, rows []outgoing) []outgoing {
+	_ = database.TransactLimited(ctx, q.db, q.db.DB, func(tx Execer) error {
+		for part := range slices.Chunk(rows, siftRows) {
+			if _, err := q.insertWithin(ctx, tx, in, slices.Clone(part), nil); err != nil {
+				return err
+			}
+		}
+		return errSifted
+	})
+	return slices.DeleteFunc(slices.Clone(rows), func(o outgoing) bool { return *o.err != nil })
 }
 
 // commitHalves finds the rows that a deferred constraint has rejected at the commit, and commits the
