@@ -140,11 +140,11 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, wa
 		}
 		rows = in.rows(q, msgs, errs, receipts, nil)
 	}
-	err = in.send(ctx, rows, send)
+	err = q.send(ctx, db, in, rows, send)
 	if at := slices.IndexFunc(errs, q.rejected); err == nil && at >= 0 && in.layout.Stale(ctx, db, errs[at]) {
 		var failed error
 		if in, failed = q.prepareAgain(ctx, db, msgs); failed == nil {
-			err = in.send(ctx, in.rows(q, msgs, errs, receipts, q.rejected), send)
+			err = q.send(ctx, db, in, in.rows(q, msgs, errs, receipts, q.rejected), send)
 		}
 		for i := range errs {
 			if failed != nil && q.rejected(errs[i]) {
@@ -175,7 +175,7 @@ func (q *Queue) rejected(err error) bool {
 	return err != nil && !errors.Is(err, settle.ErrDuplicate) && !errors.Is(err, schema.ErrInsertSuppressed) && q.db.Answered(err)
 }
 
-func (in *inserts) send(ctx context.Context, rows []outgoing, send sendFunc) error {
+func (q *Queue) send(ctx context.Context, db Execer, in *inserts, rows []outgoing, send sendFunc) error {
 	if len(rows) == 0 {
 		return nil
 	}
@@ -183,6 +183,13 @@ func (in *inserts) send(ctx context.Context, rows []outgoing, send sendFunc) err
 		if _, err := in.returning(); err != nil {
 			return err
 		}
+	}
+	rows, repeats := in.withoutRepeats(rows)
+	if err := send(ctx, in, rows); err != nil {
+		return err
+	}
+	if rows = q.finishRepeats(ctx, db, in, repeats); len(rows) == 0 {
+		return nil
 	}
 	return send(ctx, in, rows)
 }
