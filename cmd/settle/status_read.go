@@ -114,11 +114,10 @@ func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport
 	for _, name := range others {
 		r.skip("%s: no consumer is known, and its rows may be finished jobs or dead letters", name)
 	}
-	for _, q := range queues {
-		name := triage.StoredName(r.known, recorded, q.Source.Place())
-		d, err := q.Source.Depth(ctx, q.DeadLetter)
-		r.fail(err)
-		r.addDepth(name, q, d)
+	depths, errs := triage.Depths(ctx, queues)
+	for i, q := range queues {
+		r.fail(errs[i])
+		r.addDepth(triage.StoredName(r.known, recorded, q.Source.Place()), q, depths[i])
 	}
 	for name, table := range found.backends {
 		stalled, err := table.batchAttention(ctx)
