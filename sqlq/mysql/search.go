@@ -36,17 +36,12 @@ func (dialect) MayHaveHeader(c schema.Column, ref, name, param string) string {
 	return fmt.Sprintf("(LOCATE(CAST(%s AS BINARY), %s) > 0 OR LOCATE(X'5C', %[2]s) > 0)", param, text)
 }
 
-// SearchedPayload converts text, because some character sets do not store ASCII as such.
-func (dialect) SearchedPayload(c schema.Column, ref string) string {
-	if c.Kind == schema.KindBytes {
-		return ref
+// PayloadContains converts text, because some character sets do not store ASCII as such.
+func (dialect) PayloadContains(c schema.Column, ref, param string, withoutDots bool) string {
+	if c.Kind != schema.KindBytes {
+		ref = "CAST(CONVERT(" + ref + " USING utf8mb4) AS BINARY)"
 	}
-	return "CAST(CONVERT(" + ref + " USING utf8mb4) AS BINARY)"
-}
-
-// Contains implements schema.Dialect.
-func (dialect) Contains(text, param string) string {
-	return fmt.Sprintf("LOCATE(CAST(%s AS BINARY), %s) > 0", param, text)
+	return fmt.Sprintf("LOCATE(CAST(%s AS BINARY), %s) > 0", param, schema.WithoutDots(ref, withoutDots))
 }
 
 // WalkedCompleted forces the index. Otherwise MariaDB reads it from the end of the group, instead of seeking

@@ -34,18 +34,18 @@ func (d dialect) MayHaveHeader(c schema.Column, ref, name, param string) string 
 	return fmt.Sprintf("(strpos(%s, %s) > 0 OR strpos(%[1]s, chr(92)) > 0)", text, cast(param, "text"))
 }
 
-// SearchedPayload encodes bytes, because they need not be valid text. That doubles each backslash.
-func (d dialect) SearchedPayload(c schema.Column, ref string) string {
+// PayloadContains searches bytes as they are, because they need not be valid text. Only removing the dots
+// needs encode, which costs more than the search.
+func (d dialect) PayloadContains(c schema.Column, ref, param string, withoutDots bool) string {
+	needle := cast(param, "text")
 	text := d.Out(schema.RolePayload, c, ref)
 	if c.Kind == schema.KindBytes {
+		if !withoutDots { // the subquery converts the needle only once
+			return fmt.Sprintf("position((SELECT convert_to(%s, 'SQL_ASCII')) IN %s) > 0", needle, ref)
+		}
 		text = "encode(" + ref + ", 'escape')"
 	}
-	return "(" + text + `) COLLATE "C"`
-}
-
-// Contains implements schema.Dialect.
-func (dialect) Contains(text, param string) string {
-	return fmt.Sprintf("strpos(%s, %s) > 0", text, cast(param, "text"))
+	return fmt.Sprintf("strpos(%s, %s) > 0", schema.WithoutDots("("+text+`) COLLATE "C"`, withoutDots), needle)
 }
 
 // WalkedCompleted needs no hint.

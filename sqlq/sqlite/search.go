@@ -30,14 +30,9 @@ func (dialect) MayHaveHeader(_ schema.Column, ref, _, param string) string {
 	return fmt.Sprintf("(instr(%s, %s) > 0 OR instr(%[1]s, char(92)) > 0)", ref, param)
 }
 
-// SearchedPayload is NULL in a UTF-16 database, where functions would misread a blob.
-func (dialect) SearchedPayload(_ schema.Column, ref string) string {
-	return "CASE WHEN octet_length('a') = 1 THEN " + ref + " END"
-}
-
-// Contains implements schema.Dialect.
-func (dialect) Contains(text, param string) string {
-	return fmt.Sprintf("instr(%s, %s) > 0", text, param)
+// PayloadContains is NULL in a UTF-16 database, where functions would misread a blob.
+func (dialect) PayloadContains(_ schema.Column, ref, param string, withoutDots bool) string {
+	return fmt.Sprintf("instr(%s, %s) > 0", schema.WithoutDots("CASE WHEN octet_length('a') = 1 THEN "+ref+" END", withoutDots), param)
 }
 
 // WalkedCompleted needs no hint.

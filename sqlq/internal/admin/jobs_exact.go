@@ -102,12 +102,8 @@ func (s *jobSearch) mayHaveArgument() string {
 	if !s.l.Has(r) {
 		return ""
 	}
-	body := s.q.db.Dialect.SearchedPayload(s.l.Column(r), "t."+s.l.Q(r))
 	condition := s.argument.Condition(func(needle string, withoutDots bool) string {
-		if withoutDots {
-			return s.q.db.Dialect.Contains("replace("+body+", '.', '')", s.exact.bind(needle))
-		}
-		return s.q.db.Dialect.Contains(body, s.exact.bind(needle))
+		return s.q.db.Dialect.PayloadContains(s.l.Column(r), "t."+s.l.Q(r), s.exact.bind(needle), withoutDots)
 	})
 	if condition == "" {
 		return ""

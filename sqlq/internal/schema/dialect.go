@@ -127,12 +127,10 @@ type Dialect interface {
 	// MayHaveHeader returns a condition that is true if the Headers column ref has the named header with
 	// the value of param. That value meets [keylookup.NeedsNoEscape].
 	MayHaveHeader(c Column, ref, name, param string) string
-	// SearchedPayload returns an expression for the Payload column ref that has the same runs of printable
-	// ASCII as the body, and that is compared byte by byte. NULL means that the content is unknown.
-	SearchedPayload(c Column, ref string) string
-	// Contains returns the condition that text, which is based on SearchedPayload, contains the value of param.
-	// That value is printable ASCII.
-	Contains(text, param string) string
+	// PayloadContains returns the condition that the body in the Payload column ref contains the value of
+	// param, which is printable ASCII. With withoutDots, it ignores the dots in the body. NULL means that the
+	// content is unknown.
+	PayloadContains(c Column, ref, param string, withoutDots bool) string
 	// WalkedCompleted returns the table, aliased as t, for a query that reads a range of the index of
 	// completed rows.
 	WalkedCompleted(l *Layout) string
@@ -347,3 +345,11 @@ type Change struct {
 // PerRow returns the SQL name of a per-row value in a [Change]: id, attempt, token, delay, cause or
 // next_token.
 func PerRow(name string) string { return "s.settle_" + name }
+
+// WithoutDots returns an expression for text without its dots, or text itself unless remove is true.
+func WithoutDots(text string, remove bool) string {
+	if remove {
+		return "replace(" + text + ", '.', '')"
+	}
+	return text
+}
