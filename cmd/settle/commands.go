@@ -110,7 +110,7 @@ func (s *shell) commands() *cli.Command {
 					&cli.BoolFlag{Name: "each", Usage: "print one row per dead letter, in pages; -text implies it"},
 					&cli.BoolFlag{Name: "newest", Usage: "with -each: list the newest first"},
 					&cli.IntFlag{Name: "limit", Value: 20, Usage: "with -each: list at most `N`; 0 lists all"},
-					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"}, timeoutFlag())),
+					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"}, timeoutFlag(deadSearchTime))),
 				s.command("show", "print one dead letter with its headers and body", "DLQ ID", s.deadShow, []cli.Flag{
 					fromFlag(), allowLiveFlag(), allowLossFlag(),
 					&cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},

@@ -25,8 +25,8 @@ import (
 // This file lists the jobs of a queue table. jobs_show.go shows one, and jobs_change.go changes them.
 
 const (
-	// searchTime is the default of -timeout.
-	searchTime = 5 * time.Second
+	// deadSearchTime is the default of -timeout for dead letters.
+	deadSearchTime = 5 * time.Second
 	// jobsPerCall bounds the bodies that a list holds in memory.
 	jobsPerCall = 200
 )
@@ -53,7 +53,7 @@ func (s *shell) jobsCommand() *cli.Command {
 	return s.command("jobs", "list, search, run, cancel, prioritize and delete the jobs of a queue table", "", s.group, nil,
 		s.command("list", "list or search the jobs of one queue, or of all queues of the table", "[QUEUE]", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
-			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
+			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag(0))),
 		s.command("causes", "count failed jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(), queueFlag(),
 			&cli.StringFlag{Name: "state", Usage: "count the jobs in `STATE` (default: the waiting jobs that have failed)"})),
 		s.command("show", "print one job with its arguments, attempts, progress, steps and result", "QUEUE ID", s.jobsShow, []cli.Flag{
@@ -84,9 +84,10 @@ func searchFlags() []cli.Flag {
 	}
 }
 
-func timeoutFlag() cli.Flag {
+// timeoutFlag returns -timeout. With a default of 0, a search reads to the end.
+func timeoutFlag(byDefault time.Duration) cli.Flag {
 	return &cli.DurationFlag{
-		Name: "timeout", Value: searchTime, Usage: "stop a search after `DURATION`, and print how to continue",
+		Name: "timeout", Value: byDefault, HideDefault: byDefault == 0, Usage: "stop a search after `DURATION`, and print how to continue",
 		Validator: func(d time.Duration) error {
 			if d <= 0 {
 				return errors.New("it must be positive")
@@ -104,7 +105,9 @@ type jobQueue struct {
 	*sqlBackend
 	name, deadLetter string
 	groups           action.Groups
-	hint             argumentHint // set by listJobs
+	isDeadGroup      bool          // it has only dead letters and completed rows
+	wholeTable       action.Reader // set if the command covers most queues of the table
+	hint             argumentHint  // set by listJobs
 
 	// Set by loadAttemptLimits.
 	fleet       control.Fleet
@@ -170,7 +173,13 @@ func (s *shell) openJobQueues(ctx context.Context, deadLetter string) (queues []
 	if err != nil {
 		return nil, nil, err
 	}
-	return in.open(b, s.listedQueues(in)...), in.close, nil
+	queues = in.open(b, s.listedQueues(in)...)
+	if unpaired := slices.DeleteFunc(slices.Clone(in.listed), func(e action.Entry) bool { return e.IsPaired }); 2*len(queues) > len(unpaired) {
+		for _, q := range queues {
+			q.wholeTable = action.ReaderOf(b)
+		}
+	}
+	return queues, in.close, nil
 }
 
 // openTable returns the command's table with the patterns of -queue. The caller closes the result.
@@ -191,7 +200,7 @@ func (s *shell) openTable(ctx context.Context) (in *tableSelection, b sqlq.Brows
 // open returns the jobs of some groups of the table b.
 func (t *sqlBackend) open(b sqlq.Browser, groups ...action.Entry) (queues []*jobQueue) {
 	for _, g := range groups {
-		queues = append(queues, &jobQueue{Browser: g.Open(b), sqlBackend: t, name: t.nameOf(g.TableQueue), deadLetter: g.DeadLetter})
+		queues = append(queues, &jobQueue{Browser: g.Open(b), sqlBackend: t, name: t.nameOf(g.TableQueue), deadLetter: g.DeadLetter, isDeadGroup: g.Kind == action.KindDead})
 	}
 	return queues
 }
@@ -233,15 +242,9 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	}
 	defer done()
 	s.loadAttemptLimits(ctx, queues...)
-	var rows []table.Row
-	printed := 0
-	flush := func() {
-		if len(rows) > printed {
-			s.print(table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}, rows[printed:])
-		}
-		printed = len(rows)
-	}
-	next, err := s.listJobs(ctx, queues, sel, pages, func(q *jobQueue, job *sqlq.Job) error {
+	out := growingTable{shell: s, header: table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}}
+	found := false
+	next, err := s.listJobs(ctx, queues, sel, pages, out.flush, func(q *jobQueue, job *sqlq.Job) error {
 		queue := ""
 		if len(s.args.values) == 0 {
 			queue = q.name
@@ -250,23 +253,21 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 			return s.printListed(ctx, q, job, queue)
 		}
 		m := &job.Message
-		rows = append(rows, table.Row{
+		found = true
+		out.rows = append(out.rows, table.Row{
 			shownName(queue), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
 			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
-		if s.isWatched && job.ID == sel.ID { // the search for message IDs may take long
-			flush()
-		}
 		return nil
 	})
-	flush()
+	out.end()
 	s.suggestForJobs(sel.Argument, queues)
 	switch {
 	case err != nil:
 		return err
 	case next != "":
 		s.note("\nfor the next page, add -after %s", shellQuote(next))
-	case len(rows) > 0, s.json:
+	case found, s.json:
 	case len(s.args.values) == 0:
 		s.note("table %q: no matching jobs", s.queueTable())
 	default:
@@ -277,11 +278,12 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 
 var errAfter = usageErrorf("invalid -after; copy it from the previous page, and keep the same -state")
 
-// jobSection is the jobs of one queue in one state.
+// jobSection is the jobs of one queue in one state, or those of its parts.
 type jobSection struct {
 	*jobQueue
 	state  sqlq.JobState
-	prefix string // of its positions; the library's cursor follows
+	prefix string       // of its positions; the library's cursor follows
+	parts  []jobSection // see joinSections
 }
 
 // sectionsOf returns the sections to list. No state selects all.
@@ -295,9 +297,10 @@ func (s *shell) sectionsOf(queues []*jobQueue, states []sqlq.JobState) (sections
 			if len(s.args.values) == 0 {
 				prefix = url.QueryEscape(q.name) + "/" + prefix
 			}
-			hasNone := len(s.args.values) == 0 && state == sqlq.JobDead && q.deadLetter == ""
+			hasNone := len(s.args.values) == 0 && state == sqlq.JobDead && q.deadLetter == "" ||
+				q.isDeadGroup && state != sqlq.JobDead && state != sqlq.JobCompleted
 			if !hasNone {
-				sections = append(sections, jobSection{q, state, prefix})
+				sections = append(sections, jobSection{jobQueue: q, state: state, prefix: prefix})
 			}
 		}
 	}
@@ -305,7 +308,8 @@ func (s *shell) sectionsOf(queues []*jobQueue, states []sqlq.JobState) (sections
 }
 
 // listJobs visits the selected jobs, one section after another, and returns the position of the next page.
-func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection, pages paging, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
+// A long search calls flush after each step.
+func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection, pages paging, flush func(), visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
 	if len(queues) == 0 {
 		return "", nil
 	}
@@ -317,6 +321,10 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 	row, err := findRowMatch(ctx, sections, query)
 	if err != nil {
 		return "", err
+	}
+	isSearch := sel.searches() || sel.CauseID != ""
+	if isSearch && queues[0].wholeTable != nil {
+		sections = joinSections(sections, len(sel.States) == 0)
 	}
 	if after := pages.after; after != "" {
 		at := slices.IndexFunc(sections, func(s jobSection) bool { return strings.HasPrefix(after, s.prefix) })
@@ -335,33 +343,44 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 		listed++
 	}
 	scanned := 0
-	deadline := time.Now().Add(pages.timeout)
+	began := time.Now()
+	step := cmp.Or(s.searchStep, barAfter)
+	hasAdvised := false
 	for len(sections) > 0 {
 		q := sections[0]
 		query.State = q.state
 		query.DeadLetter = q.deadLetter
 		query.Limit = jobsPerCall
-		query.Timeout = searchTime
+		query.Timeout = step
 		full := limit > 0 && listed == limit // one more job shows whether there is another page
 		if limit > 0 {
 			query.Limit = min(max(limit-listed, 1), jobsPerCall)
 		}
-		if pages.isTimed {
-			query.Timeout = max(time.Until(deadline), 1)
+		if pages.timeout > 0 {
+			query.Timeout = min(step, max(pages.timeout-time.Since(began), 1))
 		}
-		page, err := q.Jobs(ctx, query)
+		erase := func() {}
+		if isSearch && time.Since(began) >= step {
+			flush()
+			erase = s.showLine("searched " + count(scanned, "row", "rows"))
+		}
+		page, from, err := q.read(ctx, query)
+		erase()
 		if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.After {
 			return "", errAfter
 		}
 		if err != nil && (len(sel.States) > 0 || !errors.Is(err, errors.ErrUnsupported)) {
 			return "", err
 		}
-		page.Jobs = row.removeFrom(q, page.Jobs)
+		if i := row.indexIn(page.Jobs, from); i >= 0 {
+			page.Jobs = slices.Delete(page.Jobs, i, i+1)
+			from = slices.Delete(from, i, i+1)
+		}
 		if full && (len(page.Jobs) > 0 || page.Next != "") {
 			return q.prefix, nil
 		}
 		for i := range page.Jobs {
-			if err := visit(q.jobQueue, &page.Jobs[i]); err != nil {
+			if err := visit(from[i], &page.Jobs[i]); err != nil {
 				return "", err
 			}
 		}
@@ -372,10 +391,13 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 		switch next := q.prefix + page.Next; {
 		case page.Next == "":
 			sections = sections[1:]
-		case page.Stopped && pages.isTimed:
+		case page.Stopped && pages.timeout > 0 && time.Since(began) >= pages.timeout:
 			return "", pages.stopped(scanned, next, page.MissingIndex)
 		case limit > 0 && listed == limit:
 			return next, nil
+		case page.MissingIndex != "" && !hasAdvised:
+			hasAdvised = true
+			s.note("the search is slow because the key has no index; add one with: %s", page.MissingIndex)
 		}
 	}
 	return "", nil

@@ -62,7 +62,7 @@ func (s *shell) readJobCauses(ctx context.Context, sel selection) (all []*action
 		byQueue[q] = new(action.Tally)
 	}
 	seen := make(map[string]bool) // a job is read again if it is retried meanwhile
-	_, err = s.listJobs(ctx, queues, sel, paging{}, func(q *jobQueue, job *sqlq.Job) error {
+	_, err = s.listJobs(ctx, queues, sel, paging{}, func() {}, func(q *jobQueue, job *sqlq.Job) error {
 		isDead := job.Status == sqlq.JobDead // a table of dead letters has its own ids
 		if job.HasFailed() && (isDead || !seen[job.ID]) {
 			byQueue[q].Add(action.OfJob(job, q.name))

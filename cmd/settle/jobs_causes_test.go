@@ -32,5 +32,5 @@ func TestJobs_GroupsAndSearchesAcrossQueues(t *testing.T) {
 		found = append(found, job.From+" "+job.Job)
 		_, after, _ = strings.Cut(strings.ReplaceAll(page.errs, "'", ""), "-after ")
 	}
-	assert.Equal(t, []string{"emails/eu.1 4", "emails/eu.1 5", "orders 1", "orders 2", "orders 3"}, found)
+	assert.Equal(t, []string{"emails/eu.1 5", "emails/eu.1 4", "orders 3", "orders 2", "orders 1"}, found)
 }

@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
-	"slices"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
@@ -53,17 +53,20 @@ func findRowMatch(ctx context.Context, sections []jobSection, query sqlq.JobQuer
 		if err != nil {
 			return rowMatch{}, err
 		}
-		if len(page.Jobs) > 0 && page.Jobs[0].ID == query.ID {
+		if len(page.Jobs) > 0 && strings.EqualFold(page.Jobs[0].ID, query.ID) {
 			return rowMatch{q, page.Jobs[0]}, nil
 		}
 	}
 	return rowMatch{}, nil
 }
 
-// removeFrom removes the match from the jobs of a section. A table of dead letters has its own row ids.
-func (r rowMatch) removeFrom(section jobSection, jobs []sqlq.Job) []sqlq.Job {
-	if section.jobQueue != r.queue || (section.state == sqlq.JobDead) != (r.job.Status == sqlq.JobDead) {
-		return jobs
+// indexIn returns the index of the match among jobs from some queues, or -1. A table of dead letters has its
+// own row ids.
+func (r rowMatch) indexIn(jobs []sqlq.Job, from []*jobQueue) int {
+	for i, job := range jobs {
+		if from[i] == r.queue && job.ID == r.job.ID && (job.Status == sqlq.JobDead) == (r.job.Status == sqlq.JobDead) {
+			return i
+		}
 	}
-	return slices.DeleteFunc(jobs, func(job sqlq.Job) bool { return job.ID == r.job.ID })
+	return -1
 }

@@ -25,6 +25,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"golang.org/x/term"
 
@@ -51,9 +52,9 @@ const (
 type shell struct {
 	in           io.Reader
 	out, errs    io.Writer
-	interactive  bool // in is a terminal, so the user can answer questions
-	showProgress bool // errs is a terminal
-	isWatched    bool // out is a terminal, so no program reads it
+	interactive  bool          // in is a terminal, so the user can answer questions
+	showProgress bool          // errs is a terminal
+	searchStep   time.Duration // how often a search prints its matches and progress; 0 means barAfter
 
 	target
 	confirmation
@@ -69,7 +70,6 @@ func main() {
 	isTerminal := func(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 	s := &shell{in: os.Stdin, out: os.Stdout, errs: os.Stderr, showProgress: isTerminal(os.Stderr)}
 	s.interactive = s.showProgress && isTerminal(os.Stdin)
-	s.isWatched = isTerminal(os.Stdout)
 	os.Exit(s.run(ctx, os.Args))
 }
 

@@ -36,18 +36,61 @@ const previewBytes = utf8.UTFMax * wide
 
 // print writes a table without borders, so that grep and awk work on it. Empty columns are omitted.
 func (s *shell) print(header table.Row, rows []table.Row) {
+	w := s.newTable()
+	w.SuppressEmptyColumns()
+	w.AppendHeader(header)
+	w.AppendRows(rows)
+	w.Render()
+}
+
+func (s *shell) newTable() table.Writer {
 	w := table.NewWriter()
 	w.SetOutputMirror(s.out)
 	w.SuppressTrailingSpaces()
-	w.SuppressEmptyColumns()
 	style := table.StyleDefault
 	style.Options = table.OptionsNoBordersAndSeparators
 	style.Box.PaddingLeft = ""
 	style.Box.PaddingRight = "  "
 	w.SetStyle(style)
-	w.AppendHeader(header)
-	w.AppendRows(rows)
+	return w
+}
+
+// growingTable is a table whose first rows may be printed before the others are known.
+type growingTable struct {
+	shell   *shell
+	header  table.Row
+	rows    []table.Row          // not yet printed
+	columns []table.ColumnConfig // the widths so far; nil before the first flush
+}
+
+// flush prints the new rows. It keeps the empty columns, because later rows may need them.
+func (t *growingTable) flush() {
+	if len(t.rows) == 0 {
+		return
+	}
+	w := t.shell.newTable()
+	if t.columns == nil {
+		w.AppendHeader(t.header)
+		t.columns = make([]table.ColumnConfig, len(t.header))
+	}
+	for _, row := range append(t.rows, t.header) {
+		for i, cell := range row {
+			t.columns[i] = table.ColumnConfig{Number: i + 1, WidthMin: max(t.columns[i].WidthMin, text.StringWidth(fmt.Sprint(cell)))}
+		}
+	}
+	w.SetColumnConfigs(t.columns)
+	w.AppendRows(t.rows)
 	w.Render()
+	t.rows = nil
+}
+
+// end prints the remaining rows.
+func (t *growingTable) end() {
+	if t.columns != nil {
+		t.flush()
+	} else if len(t.rows) > 0 {
+		t.shell.print(t.header, t.rows)
+	}
 }
 
 // printJSON writes a value as one line of JSON.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/progress"
@@ -33,4 +34,13 @@ func (s *shell) progress(doing string, total int) (step, end func()) {
 			<-shown
 		}
 	}
+}
+
+// showLine shows a line on a terminal until erase is called.
+func (s *shell) showLine(text string) (erase func()) {
+	if !s.showProgress {
+		return func() {}
+	}
+	fmt.Fprint(s.errs, text)
+	return func() { fmt.Fprint(s.errs, "\r\x1b[K") }
 }

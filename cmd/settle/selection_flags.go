@@ -122,13 +122,11 @@ type paging struct {
 	limit   int // 0 lists all
 	after   string
 	newest  bool
-	timeout time.Duration
-	isTimed bool // a search stops after timeout
+	timeout time.Duration // 0: a search reads to the end
 }
 
 func pagingOf(cmd *cli.Command) (paging, error) {
 	p := paging{limit: cmd.Int("limit"), after: cmd.String("after"), newest: cmd.Bool("newest"), timeout: cmd.Duration("timeout")}
-	p.isTimed = p.limit > 0 || cmd.IsSet("timeout")
 	if p.limit < 0 {
 		return p, usageErrorf("-limit must not be negative; 0 lists all")
 	}

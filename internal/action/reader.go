@@ -20,6 +20,10 @@ type Reader interface {
 	// is the Next value of the previous page, or empty. The number of its statements does not depend on
 	// the number of queues. Unless the filter Changes jobs, it reads a bounded number of rows.
 	Page(ctx context.Context, f Filter, after string, limit, preview int) (Page, error)
+	// Search returns a page of the jobs in some sections, the highest row id first, and the index of each
+	// job's section. All pages together read the table once. The query's State may be empty, and its ID
+	// selects only a Message.ID.
+	Search(ctx context.Context, query sqlq.JobQuery, sections []Section) (page sqlq.JobPage, in []int, err error)
 	// Select returns the row ids of all jobs that match, by group, and the groups that it skips.
 	Select(ctx context.Context, f Filter) ([]Part, []Skip, error)
 	// Survey returns the groups that have rows, sorted by name. It reads a bounded number of rows, and
@@ -57,6 +61,13 @@ type Filter struct {
 	Queues []string
 	// Changes reports that the jobs are selected for an action, and not for a list; see [Filter.Scope].
 	Changes bool
+}
+
+// Section is the jobs of a group in one of [sqlq.JobStates]. With JobDead, the group's unfinished rows are
+// dead letters.
+type Section struct {
+	Group string
+	State sqlq.JobState
 }
 
 // Page is one page of jobs.

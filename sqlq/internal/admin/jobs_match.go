@@ -76,7 +76,10 @@ func (s *jobSearch) match(c *candidate) bool {
 	job.Attempts = int(c.Attempt - 1)
 	job.Cause = schema.Unmarked(c.cause.String)
 	job.Final = sqlq.FinalState(c.final.String)
-	if !s.hasState(job.Status) || !s.existed(c.ID, c.Created) ||
+	if s.sections != nil {
+		_, job.Status = s.sections.find(c.group.String, job.Status)
+	}
+	if s.sections != nil && job.Status == "" || !s.hasState(job.Status) || !s.existed(c.ID, c.Created) ||
 		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || lacks(c.Headers, f.StoredSchedule) ||
 		f.Schedule != "" && lacks(c.Headers, headers.Entry) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
 		!s.selectsFailure(&job) {
@@ -96,7 +99,7 @@ func (s *jobSearch) match(c *candidate) bool {
 	return s.selects(&job)
 }
 
-// hasState applies the filter's State. Only a deletion has none, and covers every state.
+// hasState applies the filter's State. Without one, it covers every state.
 func (s *jobSearch) hasState(status sqlq.JobState) bool {
 	return s.filter.State == "" || s.filter.State.Includes(status)
 }

@@ -239,8 +239,9 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 // span is a part of a stream that is a plain index range on every database, even if a million rows
 // have the same due time. The zero value is the whole stream.
 type span struct {
-	equal    []any // the values of the leading keys
-	from, to bound // of the next key
+	equal        []any // the values of the leading keys
+	from, to     bound // of the next key
+	sortInMemory bool  // the database may read the rows in any order
 }
 
 // bound is one end of a span. Without a value, the stream's own bound applies.
@@ -320,7 +321,7 @@ func (s *stream) clauses(l *schema.Layout, p span) (where, order string, args sc
 			k.to = compare(precedes, "key_end", p.to)
 		}
 		conditions = append(conditions, k.from, k.to)
-		if s.sortInMemory && l.Column(k.role).Kind == schema.KindInteger {
+		if (s.sortInMemory || p.sortInMemory) && l.Column(k.role).Kind == schema.KindInteger {
 			column += " + 0" // no index has this order
 		}
 		columns = append(columns, column+way)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -32,9 +33,10 @@ func (s *survey) maxSorted() int { return s.maxRows / 5 }
 
 // tableMatch is a row that matches the filter.
 type tableMatch struct {
-	id    any
-	group string
-	due   int64 // read only for dead letters
+	id     any
+	group  string
+	due    int64 // read only for dead letters
+	status sqlq.JobState
 }
 
 // Page implements [action.Reader].
@@ -43,15 +45,23 @@ func (t TableJobs) Page(ctx context.Context, f action.Filter, after string, limi
 	if err != nil {
 		return page, err
 	}
-	var from position
+	from, err := s.parsePosition(after)
+	if err != nil {
+		return page, err
+	}
+	page, err = s.page(ctx, scan, from, limit, preview)
+	return page, s.failed(fmt.Sprintf("listing the %s jobs of all queues", f.State), err)
+}
+
+// parsePosition parses the Next value of a page, which is a row id, or the empty text.
+func (s *survey) parsePosition(after string) (from position, err error) {
 	if after != "" {
 		from.After = []string{after}
 	}
 	if _, err := s.byID(from).values(s.flat); err != nil {
-		return page, schema.ConfigError(s.q.name, "After", "it is not a position in this list", "start at the first page")
+		return from, schema.ConfigError(s.q.name, settingname.After, "it is not a position in this list", "start at the first page")
 	}
-	page, err = s.page(ctx, scan, from, limit, preview)
-	return page, s.failed(fmt.Sprintf("listing the %s jobs of all queues", f.State), err)
+	return from, nil
 }
 
 // newSearch validates a filter, and returns a search without streams.
@@ -117,10 +127,13 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 	return page, err
 }
 
+// everyRowOfTable is the condition of a stream that walks the primary key.
+const everyRowOfTable = "1 = 1"
+
 // byID returns a stream of all rows, the highest id first.
 func (s *survey) byID(from position) *stream {
 	return &stream{
-		table: s.flat.Ref() + " AS t", where: "1 = 1", keys: []sortKey{{role: schema.RoleID, descending: true}},
+		table: s.flat.Ref() + " AS t", where: everyRowOfTable, keys: []sortKey{{role: schema.RoleID, descending: true}},
 		args: s.args, group: s.grouped.Out(schema.RoleGroup, "t"), position: position{After: slices.Clone(from.After)},
 	}
 }
@@ -221,7 +234,7 @@ func (s *jobSearch) take(ctx context.Context, rows *stream, n int) (all []tableM
 			return all, err
 		}
 		row := rows.rows[0]
-		all = append(all, tableMatch{row.ID, row.group.String, row.Due})
+		all = append(all, tableMatch{row.ID, row.group.String, row.Due, s.status(sqlq.State(row.state), row.Attempt)})
 		s.consume(rows)
 	}
 	_, err = s.advance(ctx, rows, false) // avoids an empty last page

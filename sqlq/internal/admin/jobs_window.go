@@ -27,6 +27,7 @@ type window struct {
 	size     int      // the length of the next window; 0 at first
 	end      []string // the sort keys of its last row; nil if the last candidate or the range ends it
 	rejected int      // its rows that are not candidates
+	isSparse bool     // all of its candidates fitted into one step
 }
 
 // unindexed returns a condition that no planner can use to choose an index. It keeps an empty one empty.
@@ -62,11 +63,14 @@ func (s *jobSearch) readWindow(ctx context.Context, st *stream, after []any) err
 				return err
 			}
 			spans = rest.until(last, true)
+			// A disk reads ahead only forwards. That order reads the whole window, even if a step fills early.
+			spans[0].sortInMemory = w.isSparse && st.where == everyRowOfTable
 		}
 		full, err := s.readSpans(ctx, st, spans)
 		if err != nil {
 			return err
 		}
+		w.isSparse = !full
 		if end != nil && !full {
 			examined = size
 			w.end = end
@@ -105,7 +109,7 @@ func (s *jobSearch) leaveWindow(st *stream) {
 	}
 	st.scanned += w.rejected
 	s.scanned += w.rejected
-	*w = window{size: w.size}
+	*w = window{size: w.size, isSparse: w.isSparse}
 }
 
 // keysAt returns the sort keys of the row at a zero-based offset in a span, or nil if the span is shorter.
