@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/figures"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -47,23 +48,38 @@ type bulkTask struct {
 
 func (d database) bulkLists(ctx context.Context, w *sheet, scale int) error {
 	fmt.Fprintf(w, "%s\n\n", bulkListsMethod)
+	n := bulkSearched / scale
+	order := firstOrder + n*2/3
+	err := d.timeBulk(ctx, w, func(t *queueTable) error { return t.insertOrders(ctx, n, string(payload), "queue", "'bench'") },
+		func(t *queueTable, reading int) ([]bulkTask, error) {
+			changes, err := t.changeTasks(ctx, reading, bulkChanged/scale)
+			return append(changes, t.searchTask(ctx, order)), err
+		})
+	if err != nil {
+		return err
+	}
+	return d.timeTableSearches(ctx, w, n, order)
+}
+
+// timeBulk fills a new table, and times the tasks of each reading.
+func (d database) timeBulk(ctx context.Context, w *sheet, fill func(*queueTable) error, tasksOf func(t *queueTable, reading int) ([]bulkTask, error)) error {
 	t, err := d.create(ctx, sqlq.Jobs("bench_jobs", "bench"), 0)
 	if err != nil {
 		return err
 	}
 	defer t.end()
-	if err := t.insertOrders(ctx, bulkSearched/scale); err != nil {
+	if err := fill(t); err != nil {
 		return err
 	}
 	var names []string
 	times := make(map[[2]string][]float64) // by task and series
 	for reading := range bulkReadings {
-		changes, err := t.changeTasks(ctx, reading, bulkChanged/scale)
+		tasks, err := tasksOf(t, reading)
 		if err != nil {
 			return err
 		}
 		names = nil
-		for _, task := range append(changes, t.searchTask(ctx, firstOrder+bulkSearched/scale*2/3)) {
+		for _, task := range tasks {
 			names = append(names, task.name)
 			for series, run := range map[string]func() (int, error){bulkSettle: task.settle, bulkPlain: task.plain} {
 				start := time.Now()
@@ -91,33 +107,75 @@ func (d database) bulkLists(ctx context.Context, w *sheet, scale int) error {
 	return nil
 }
 
-// insertOrders adds n ready jobs, each with its own order number.
-func (t *queueTable) insertOrders(ctx context.Context, n int) error {
-	before, after, _ := strings.Cut(string(payload), "1000")
-	body := fmt.Sprintf("CONCAT('%s', %d + e.i * 1000 + d.i, '%s')", before, firstOrder, after)
+// insertOrders adds n jobs, each with its own order number in place of the template's 1000. values are the SQL
+// expressions for the further columns.
+func (t *queueTable) insertOrders(ctx context.Context, n int, template, columns, values string) error {
+	before, after, _ := strings.Cut(template, "1000")
+	backslash := "CHAR(92)" // a literal would depend on MySQL's mode
+	if t.pgx != nil {
+		backslash = "chr(92)"
+	}
+	after = "REPLACE('" + strings.ReplaceAll(after, `\`, "^") + "', '^', " + backslash + ")"
+	body := fmt.Sprintf("CONCAT('%s', %d + e.i * 1000 + d.i, %s)", before, firstOrder, after)
 	if t.pgx != nil {
 		body = "convert_to(" + body + ", 'UTF8')"
 	}
-	_, err := t.sql.ExecContext(ctx, fmt.Sprintf("INSERT INTO bench_jobs (headers, payload, queue) "+
+	_, err := t.sql.ExecContext(ctx, fmt.Sprintf("INSERT INTO bench_jobs (headers, payload, %s) "+
 		"WITH RECURSIVE d (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM d WHERE i < 999), e (i) AS (SELECT i FROM d WHERE i <= %d) "+
-		"SELECT '%s', %s, 'bench' FROM e CROSS JOIN d WHERE e.i * 1000 + d.i < %d ORDER BY e.i, d.i", n/1000, typeHeader, body, n))
+		"SELECT '%s', %s, %s FROM e CROSS JOIN d WHERE e.i * 1000 + d.i < %d ORDER BY e.i, d.i", columns, n/1000, typeHeader, body, values, n))
 	return err
 }
 
 // searchTask reads to the end of the queue, as plain SQL does.
 func (t *queueTable) searchTask(ctx context.Context, order int) bulkTask {
+	return t.pagedSearch(ctx, "Find one order by argument", order, func(query sqlq.JobQuery) (sqlq.JobPage, error) {
+		query.State = sqlq.JobReady
+		return t.queue.(sqlq.Browser).Jobs(ctx, query)
+	})
+}
+
+// timeTableSearches times the scan of settle jobs list, in the completed jobs of queues that share each page.
+func (d database) timeTableSearches(ctx context.Context, w *sheet, n, order int) error {
+	const queues = 20
+	var sections []action.Section
+	for i := range queues {
+		sections = append(sections, action.Section{Group: fmt.Sprint("q", i), State: sqlq.JobCompleted})
+	}
+	html := strings.ReplaceAll(string(payload), strings.Repeat("x", 26), `\u003cp\u003eDear customer`)
+	for _, body := range [][2]string{{"Find it in 20 queues", string(payload)}, {"Find it in 20 queues, with HTML", html}} {
+		fill := func(t *queueTable) error {
+			if err := t.insertOrders(ctx, n, body[1], "queue, processed_at", fmt.Sprintf("CONCAT('q', d.i %% %d), %s", queues, t.now)); err != nil {
+				return err
+			}
+			return t.refresh(ctx, true)
+		}
+		err := d.timeBulk(ctx, w, fill, func(t *queueTable, _ int) ([]bulkTask, error) {
+			return []bulkTask{t.pagedSearch(ctx, body[0], order, func(query sqlq.JobQuery) (sqlq.JobPage, error) {
+				page, _, err := action.ReaderOf(t.queue.(sqlq.Browser)).Search(ctx, query, sections)
+				return page, err
+			})}, nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pagedSearch returns the task of reading all pages of a search for an order.
+func (t *queueTable) pagedSearch(ctx context.Context, name string, order int, read func(sqlq.JobQuery) (sqlq.JobPage, error)) bulkTask {
 	search := func() (found int, err error) {
-		query := sqlq.JobQuery{JobFilter: sqlq.JobFilter{State: sqlq.JobReady, Argument: fmt.Sprint("order=", order)}}
+		query := sqlq.JobQuery{JobFilter: sqlq.JobFilter{Argument: fmt.Sprint("order=", order)}}
 		for more := true; more && err == nil; more = query.After != "" {
 			var page sqlq.JobPage
-			page, err = t.queue.(sqlq.Browser).Jobs(ctx, query)
+			page, err = read(query)
 			found += len(page.Jobs)
 			query.After = page.Next
 		}
 		return found, err
 	}
 	like := sqlCount(t.sql, fmt.Sprintf("bench_jobs WHERE payload LIKE '%%%d%%'", order))
-	return bulkTask{"Find one order by argument", 1, search, func() (int, error) { return like(ctx) }}
+	return bulkTask{name, 1, search, func() (int, error) { return like(ctx) }}
 }
 
 // changeTasks adds n scheduled jobs for settle and n for plain SQL, and returns the changes in their order.
@@ -134,9 +192,9 @@ func (t *queueTable) changeTasks(ctx context.Context, reading, n int) (tasks []b
 	}
 	jobs := t.queue.(sqlq.Browser).WithQueue(own)
 	ids, err := jobs.SelectJobs(ctx, sqlq.JobFilter{State: sqlq.JobScheduled})
-	add := func(name string, action sqlq.JobAction, set string) {
+	add := func(name string, what sqlq.JobAction, set string) {
 		change := func() (int, error) {
-			result, err := jobs.ChangeJobs(ctx, ids, sqlq.JobChange{Action: action, Priority: 1})
+			result, err := jobs.ChangeJobs(ctx, ids, sqlq.JobChange{Action: what, Priority: 1})
 			return result.Done, err
 		}
 		update := func() (int, error) {
