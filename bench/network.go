@@ -40,18 +40,22 @@ func networkParts() []part {
 
 func (d database) networkPart(workers int) part {
 	const takes = 10 * time.Millisecond
-	consumer := func(ctx context.Context, t *queueTable, n int) error {
-		line, err := network(os.Getenv(d.variable))
-		if err != nil {
-			return err
+	consumer := func(prefetch int) func(context.Context, *queueTable, int) error {
+		options := jobOptions(workers)
+		options.Prefetch = prefetch
+		return func(ctx context.Context, t *queueTable, n int) error {
+			line, err := network(os.Getenv(d.variable))
+			if err != nil {
+				return err
+			}
+			defer line.Close()
+			db, err := d.deploy(line.URL(), true)
+			if err != nil {
+				return err
+			}
+			defer db.close()
+			return drain(ctx, new(settle.Runtime), n, db.queue(t.queue.Table()), options, takes)
 		}
-		defer line.Close()
-		db, err := d.deploy(line.URL(), true)
-		if err != nil {
-			return err
-		}
-		defer db.close()
-		return drain(ctx, new(settle.Runtime), n, db.queue(t.queue.Table()), jobOptions(workers), takes)
 	}
 	ahead := jobsTable()
 	ahead.ClaimAhead = workers
@@ -59,8 +63,9 @@ func (d database) networkPart(workers int) part {
 		name:     fmt.Sprintf("%s, %d workers, %d ms handlers", d.title, workers, takes.Milliseconds()),
 		messages: 50 * workers, span: 3, base: "settle", ideal: float64(workers) / takes.Seconds(),
 		contestants: []contestant{
-			{name: "settle", prepare: d.consume(jobsTable(), consumer)},
-			{name: fmt.Sprint("ClaimAhead ", workers), prepare: d.consume(ahead, consumer)},
+			{name: "settle", prepare: d.consume(jobsTable(), consumer(0))},
+			{name: fmt.Sprint("ClaimAhead ", workers), prepare: d.consume(ahead, consumer(0))},
+			{name: fmt.Sprint("Prefetch ", workers), prepare: d.consume(jobsTable(), consumer(workers))},
 		},
 	})
 }
