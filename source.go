@@ -168,6 +168,10 @@ type Registration struct {
 	//
 	// Withdraw does not block and calls no other code. It is nil outside a [Runtime].
 	Withdraw func(*Delivery) bool
+
+	// AttemptLimit returns the attempt limit of a Delivery.Type: its job.MaxAttempts, or else
+	// Options.MaxAttempts. It does not block. It is nil outside a [Runtime].
+	AttemptLimit func(jobType string) int
 }
 
 // Traits are the capabilities of a session. The zero value describes a source with one receiver and

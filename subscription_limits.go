@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -60,6 +61,11 @@ func (sub *Subscription) attemptLimit(d *Delivery) int {
 		return max(limit, sub.routes.Limits(d.Type).MaxAttempts)
 	}
 	return limit
+}
+
+// typeAttemptLimit implements Registration.AttemptLimit.
+func (sub *Subscription) typeAttemptLimit(jobType string) int {
+	return cmp.Or(sub.routes.Limits(jobType).MaxAttempts, sub.options.MaxAttempts)
 }
 
 // arrivedOverLimit reports whether d is dead-lettered without reaching the handler. A handler may wrap a

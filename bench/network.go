@@ -40,7 +40,7 @@ func networkParts() []part {
 
 func (d database) networkPart(workers int) part {
 	const takes = 10 * time.Millisecond
-	consumer := func(prefetch int) func(context.Context, *queueTable, int) error {
+	consumer := func(prefetch int) tableConsumer {
 		options := jobOptions(workers)
 		options.Prefetch = prefetch
 		return func(ctx context.Context, t *queueTable, n int) error {

@@ -10,7 +10,7 @@ type Leased interface {
 	// HasLease reports whether the claim is stored, so that the next delivery shows an interruption: it has
 	// a positive Crashes, or else the next Attempt.
 	HasLease() bool
-	// HasOneAttempt reports whether the queue, the job or its type in any router sets an attempt limit of 1.
+	// HasOneAttempt reports whether the queue, the job or its type sets an attempt limit of 1.
 	HasOneAttempt() bool
 	// SyncClaim reports whether the claim would now survive a power failure. If not, it logs the reason, and
 	// the caller snoozes the delivery for [SyncPause]. The caller must not hold a transaction.

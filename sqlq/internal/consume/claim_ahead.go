@@ -112,11 +112,7 @@ func (s *consumer) admit(ctx context.Context, reserved int, rows []*row) []*row 
 	retried := g.cautious
 	if n < len(rows) {
 		g.mu.Unlock()
-		withheld := make([]settle.Settlement, len(rows)-n)
-		for i, r := range rows[n:] {
-			withheld[i] = settle.Settlement{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}
-		}
-		s.settleWithheld(s.background, withheld)
+		s.releaseWithheld(s.background, rows[n:])
 		g.mu.Lock()
 	}
 	g.claiming -= reserved

@@ -23,6 +23,7 @@ type consumer struct {
 	sleeper      *sleeper
 	leave        func()       // unsubscribes the sleeper from wake-ups
 	poller       *tablePoller // polls while idle; if nil, the consumer polls
+	prefetcher   *prefetcher  // may be nil
 	idleWait     idleWait
 	lull         lull
 	checkRevived chan struct{} // signalled by the poller; nil if the table hides no rows
@@ -58,7 +59,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 	if s.beginsIdle.Load() {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeReceiving})
 	}
-	if s.lull.left() > 0 || s.beginsIdle.Load() {
+	if s.lull.left() > 0 && !s.prefetcher.hasRows() || s.beginsIdle.Load() {
 		var err error
 		if seen, err = s.idle(ctx, false); err != nil {
 			return 0, err
@@ -81,16 +82,15 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if err != nil {
 			return 0, err
 		}
-		s.expire(ctx)
-		s.convertTimes(ctx)
-		if !s.levels.sufficed.Load() {
-			s.claims.readLevels(ctx)
+		if rows, err := s.prefetcher.take(ctx, most); err != nil {
+			return 0, err
+		} else if len(rows) > 0 {
+			if n := s.deliver(ctx, rows, buf); n > 0 {
+				return n, nil
+			}
+			continue
 		}
-		began := time.Now()
-		rows, err := s.claimAwake(ctx, most)
-		s.levels.sufficed.Store(time.Since(began) < slowScan)
-		s.activity.record(len(rows), most)
-		s.statistics.claimed.Add(int64(len(rows)))
+		rows, began, err := s.claimNext(ctx, most)
 		if seen == pollUnannounced && len(rows) > 0 {
 			s.shared.noteUnannounced()
 		}
@@ -114,22 +114,45 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			continue
 		}
 		if len(rows) > 0 {
-			rows = s.startable(ctx, rows)
-			rows = s.confirmLeases(ctx, rows) // last, because any earlier step can take long
-			if len(rows) == 0 {
-				seen = pollEmpty
-				continue
+			if n := s.deliver(ctx, s.startable(ctx, rows), buf); n > 0 {
+				return n, nil
 			}
-			for i, r := range rows {
-				buf[i] = &r.Delivery
-			}
-			return len(rows), nil
+			seen = pollEmpty
+			continue
 		}
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeReceiving}) // the database responded with no rows
 		if seen, err = s.idle(ctx, seen != pollEmpty); err != nil {
 			return 0, err
 		}
 	}
+}
+
+// deliver writes the rows whose leases are confirmed to buf, and returns their number. It is the last step of
+// Receive, because any earlier one can take long.
+func (s *consumer) deliver(ctx context.Context, rows []*row, buf []*settle.Delivery) int {
+	rows = s.confirmLeases(ctx, rows)
+	for i, r := range rows {
+		buf[i] = &r.Delivery
+	}
+	return len(rows)
+}
+
+// claimNext does the chores that are due, claims up to most rows and records the result. began is the start
+// of the claim.
+func (s *consumer) claimNext(ctx context.Context, most int) (rows []*row, began time.Time, err error) {
+	s.expire(ctx)
+	s.convertTimes(ctx)
+	if !s.levels.sufficed.Load() {
+		s.claims.readLevels(ctx)
+	}
+	began = time.Now()
+	rows, err = s.claimAwake(ctx, most)
+	took := time.Since(began)
+	s.levels.sufficed.Store(took < slowScan)
+	s.activity.record(len(rows), most)
+	s.statistics.claimed.Add(int64(len(rows)))
+	s.prefetcher.observe(rows, most, took)
+	return rows, began, err
 }
 
 // claimAwake claims up to most rows, and adapts the next wait to the result.
@@ -293,9 +316,12 @@ func (s *consumer) announce(after time.Duration) {
 	}
 }
 
-// Stop implements settle.Consumer. Receive does not prefetch, so there is nothing to release.
-func (s *consumer) Stop(context.Context) error {
-	s.stopOnce.Do(func() { close(s.stopped) })
+// Stop implements settle.Consumer.
+func (s *consumer) Stop(ctx context.Context) error {
+	s.stopOnce.Do(func() {
+		close(s.stopped)
+		s.prefetcher.stop(ctx)
+	})
 	return nil
 }
 

@@ -164,7 +164,22 @@ func (l *lease) ours(r *row) bool { return l.s.now()-r.flight.Lease().Written < 
 func (l *lease) settle(ctx context.Context, jobs []job) { l.s.settleTogether(ctx, jobs) }
 
 func (l *lease) abandon(ctx context.Context, left []*row) error {
-	return l.s.freeAll(ctx, left)
+	var delivered, prefetched []*row
+	for _, r := range left {
+		if r.prefetched.Load() {
+			prefetched = append(prefetched, r)
+		} else {
+			delivered = append(delivered, r)
+		}
+	}
+	var err error
+	if len(prefetched) > 0 { // no handler has seen them, so they keep their attempts
+		err = l.s.releaseClaimed(ctx, prefetched)
+	}
+	if len(delivered) > 0 {
+		err = errors.Join(err, l.s.freeAll(ctx, delivered))
+	}
+	return err
 }
 
 func (l *lease) freed(*row) {}

@@ -15,8 +15,16 @@ func (r *row) HasLease() bool { return r.sess.span > 0 && r.Attempt > 0 }
 
 // HasOneAttempt implements record.Leased.
 func (r *row) HasOneAttempt() bool {
-	own := r.Headers.Get(typed.HeaderAttemptLimit)
-	return r.sess.reg.MaxAttempts == 1 || own == "1" || own == "" && typed.Routes{}.Limits(r.Type).MaxAttempts == 1
+	reg := &r.sess.reg
+	switch own := r.Headers.Get(typed.HeaderAttemptLimit); {
+	case reg.MaxAttempts == 1, own == "1":
+		return true
+	case own != "":
+		return false
+	case reg.AttemptLimit != nil:
+		return reg.AttemptLimit(r.Type) == 1
+	}
+	return typed.Routes{}.Limits(r.Type).MaxAttempts == 1
 }
 
 // SyncClaim implements record.Leased. Only SQLite commits its claims without waiting for the disk. A

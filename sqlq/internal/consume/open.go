@@ -140,6 +140,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		c.ahead = &aheadGuard{slots: r.Workers * r.Batch}
 		out.traits.Held = c.ahead.handled
 	}
+	out.prefetcher = newPrefetcher(out)
 	if schema.CanExclude(l) {
 		out.traits.Exclude = out.exclude
 	}

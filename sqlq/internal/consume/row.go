@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -44,6 +45,7 @@ type row struct {
 	dbLock     any                      // its advisory lock in the database; guarded by advisoryLock.mu
 	occupies   bool                     // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
 	cannotWait bool                     // it is counted in aheadGuard.retries too; guarded by aheadGuard.mu
+	prefetched atomic.Bool              // the prefetcher has claimed it, and Receive has not taken it
 	synced     bool                     // SyncClaim was called; only its worker uses this
 }
 

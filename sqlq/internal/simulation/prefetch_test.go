@@ -1,0 +1,374 @@
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/mysql"
+	"github.com/settlemq/settle/sqlq/postgres"
+)
+
+// This file tests claiming ahead by default, in an app that reaches its database across a network.
+
+const (
+	roundTrip   = 2500 * time.Microsecond
+	farWorkers  = 8
+	shortJob    = 10 * time.Millisecond
+	blockingJob = 7 * time.Second
+	// warmUp is enough short jobs for a process to start claiming ahead.
+	warmUp = 8 * farWorkers
+)
+
+var (
+	onceJob    = job.Define[int]("once", job.MaxAttempts(1))
+	patientJob = job.Define[int]("patient", job.MaxAttempts(5))
+)
+
+// A farQueue is a queue whose jobs record their starts. The first process is far from the database.
+type farQueue[Q queue] struct {
+	t       *testing.T
+	history *history
+	config  app.Config
+	open    func(far bool) app.DB[Q]
+	client  *app.App[Q]
+	queue   Q
+	length  func(n int) time.Duration
+	cut     *atomic.Bool // disconnects the first process from PostgreSQL
+
+	mu     sync.Mutex // guards starts
+	starts []run
+}
+
+func newFarQueue[Q queue](t *testing.T, table sqlq.Table, open func(far bool) app.DB[Q]) *farQueue[Q] {
+	f := &farQueue[Q]{t: t, history: newHistory(t), open: open, cut: new(atomic.Bool)}
+	f.config = app.Config{Table: table, Logger: f.history.logger(-1)}
+	f.client = app.New(open(false), f.config)
+	f.queue = f.client.EnqueueOnly(queueName)
+	f.length = func(n int) time.Duration { return shortJob + time.Duration(n*7%5-2)*time.Millisecond }
+	return f
+}
+
+// farPostgres runs a test on PostgreSQL. change may be nil.
+func farPostgres(t *testing.T, o postgres.Options, change func(*sqlq.Table), test func(*testing.T, *farQueue[*postgres.Queue])) {
+	t.Parallel()
+	d := newDatabase(t, lease)
+	d.table.Schema = d.name // it names the channel of notifications
+	if change != nil {
+		change(&d.table)
+	}
+	fakeclock.Test(t, func(t *testing.T) {
+		clock := d.Start(t)
+		var f *farQueue[*postgres.Queue]
+		f = newFarQueue(t, d.table, func(far bool) app.DB[*postgres.Queue] {
+			if !far {
+				return wrapWith(t, d.newConfig(clock, fakeclock.Fault{}), o)
+			}
+			config := d.newConfig(clock, fakeclock.Fault{Kind: fakeclock.Slow, Until: time.Minute, Slowness: &fakeclock.Slowness{Delay: roundTrip}})
+			dial := config.ConnConfig.DialFunc
+			config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+				conn, err := dial(ctx, network, address)
+				return cuttableConn{conn, f.cut}, err
+			}
+			return wrapWith(t, config, o)
+		})
+		test(t, f)
+	})
+}
+
+// A cuttableConn sends nothing once cut is set.
+type cuttableConn struct {
+	net.Conn
+	cut *atomic.Bool
+}
+
+func (c cuttableConn) Write(request []byte) (int, error) {
+	if c.cut.Load() {
+		return 0, &net.OpError{Op: "write", Net: "tcp", Err: net.ErrClosed}
+	}
+	return c.Conn.Write(request)
+}
+
+// enqueue adds the jobs from one number up to another.
+func (f *farQueue[Q]) enqueue(kind *job.Type[int], from, to int, options ...job.Option) {
+	for n := from; n < to; n++ {
+		_, err := kind.Enqueue(f.t.Context(), f.queue, n, options...)
+		require.NoError(f.t, err)
+	}
+}
+
+// serve runs a process until the test ends, or stop is called.
+func (f *farQueue[Q]) serve(process int, options ...app.Option) (stop func()) {
+	config := f.config
+	config.Logger = f.history.logger(process)
+	a := app.New(f.open(process == 0), config)
+	for _, kind := range []*job.Type[int]{plannedJob, onceJob, patientJob} {
+		kind.Work(a.Router, func(ctx context.Context, n int, d *settle.Delivery) error {
+			f.mu.Lock()
+			f.starts = append(f.starts, run{job: n, process: process, attempt: d.Attempt, began: f.now()})
+			f.mu.Unlock()
+			return sleep(ctx, f.length(n))
+		})
+	}
+	a.Queue(queueName, farWorkers, options...)
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := a.Run(ctx); process != 0 || !f.cut.Load() {
+			assert.NoError(f.t, err)
+		}
+	})
+	f.t.Cleanup(func() {
+		cancel()
+		running.Wait()
+	})
+	return cancel
+}
+
+func (f *farQueue[Q]) now() time.Duration { return time.Since(f.history.start) }
+
+// awaitStarts returns the first n starts, within a millisecond of the last.
+func (f *farQueue[Q]) awaitStarts(n int) []run {
+	for ; f.now() < time.Minute; time.Sleep(time.Millisecond) {
+		f.mu.Lock()
+		starts := f.starts
+		f.mu.Unlock()
+		if len(starts) >= n {
+			return starts[:n]
+		}
+	}
+	require.FailNow(f.t, "too few jobs have started")
+	return nil
+}
+
+// blockAfterWarmUp makes one job per worker slow, after those of the warm-up.
+func (f *farQueue[Q]) blockAfterWarmUp(short time.Duration) {
+	f.length = func(n int) time.Duration {
+		if n >= warmUp && n < warmUp+farWorkers {
+			return blockingJob
+		}
+		return short
+	}
+}
+
+// awaitBlocked waits until the slow jobs have started, and the claims and acks before them have ended.
+func (f *farQueue[Q]) awaitBlocked() {
+	f.awaitStarts(warmUp + farWorkers)
+	time.Sleep(8 * roundTrip)
+}
+
+// waiting returns how many rows are leased in addition to one per worker.
+func (f *farQueue[Q]) waiting() int {
+	depth, err := any(f.queue).(settle.DepthSource).Depth(f.t.Context(), "")
+	require.NoError(f.t, err)
+	return *depth.InWork - farWorkers
+}
+
+// assertWorkersBusy checks the pace of a backlog against that of workers that are never idle.
+func (f *farQueue[Q]) assertWorkersBusy(options ...app.Option) {
+	const timed = 20 * farWorkers
+	f.enqueue(plannedJob, 0, warmUp+timed+2*farWorkers, job.Key("import"))
+	f.serve(0, options...)
+	starts := f.awaitStarts(warmUp + timed + 1)
+	share := float64(timed/farWorkers*shortJob) / float64(starts[warmUp+timed].began-starts[warmUp].began)
+	f.t.Logf("%.2f of the ideal", share)
+	assert.Greater(f.t, share, 0.9)
+	waitUntilEmpty(f.t, f.queue, time.Second)
+}
+
+// A farConn delays each request by a round trip.
+type farConn struct{ net.Conn }
+
+func (c farConn) Write(request []byte) (int, error) {
+	if len(request) > packetHeader && request[packetHeader] != comQuit {
+		time.Sleep(roundTrip)
+	}
+	return c.Conn.Write(request)
+}
+
+func TestPrefetch_KeepsWorkersBusy(t *testing.T) {
+	t.Parallel()
+	t.Run("PostgreSQL", func(t *testing.T) {
+		farPostgres(t, postgres.Options{}, nil, func(_ *testing.T, f *farQueue[*postgres.Queue]) { f.assertWorkersBusy() })
+	})
+	t.Run("fair", func(t *testing.T) {
+		farPostgres(t, postgres.Options{}, nil, func(_ *testing.T, f *farQueue[*postgres.Queue]) { f.assertWorkersBusy(app.FairBy(control.ByKey)) })
+	})
+	t.Run("MySQL", func(t *testing.T) {
+		d := newMySQL(t)
+		fakeclock.Test(t, func(t *testing.T) {
+			newFarQueue(t, sqlq.Jobs("jobs", ""), func(far bool) app.DB[*mysql.Queue] {
+				d := d
+				if far {
+					d.through = func(c net.Conn) net.Conn { return farConn{c} }
+				}
+				return d.open(t, fakeclock.Fault{})
+			}).assertWorkersBusy()
+		})
+	})
+}
+
+func TestPrefetch_LeavesWaitingJobsToAnIdleReplica(t *testing.T) {
+	t.Parallel()
+	for notify, limit := range map[bool]time.Duration{true: 100 * time.Millisecond, false: 600 * time.Millisecond} {
+		t.Run(fmt.Sprint("Notify ", notify), func(t *testing.T) {
+			farPostgres(t, postgres.Options{Notify: notify}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+				const behind = farWorkers / 2
+				f.blockAfterWarmUp(shortJob)
+				f.enqueue(plannedJob, 0, warmUp+farWorkers+behind)
+				f.serve(0)
+				f.awaitBlocked()
+				require.Equal(t, behind, f.waiting())
+				f.serve(1)
+				starts := f.awaitStarts(warmUp + farWorkers + behind)
+				blocked := starts[warmUp+farWorkers-1].began
+				for _, r := range starts[warmUp+farWorkers:] {
+					assert.Equal(t, 1, r.process, "job %d", r.job)
+					assert.Equal(t, 1, r.attempt, "job %d", r.job)
+					assert.Less(t, r.began-blocked, limit, "job %d", r.job)
+				}
+			})
+		})
+	}
+}
+
+func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
+	t.Parallel()
+	const last = warmUp + farWorkers // the first job behind the slow ones
+	type far = *farQueue[*postgres.Queue]
+	for name, c := range map[string]struct {
+		options settle.Options
+		table   func(*sqlq.Table)
+		short   time.Duration
+		enqueue func(far) // the jobs up to last, and at least one more
+		most    int       // waiting rows; if it is positive, some must wait
+	}{
+		"defaults":               {most: farWorkers},
+		"small Prefetch":         {options: settle.Options{Prefetch: farWorkers + 2}, most: 2},
+		"Prefetch Workers":       {options: settle.Options{Prefetch: farWorkers}},
+		"Lane, so no MaxCrashes": {options: settle.Options{Lane: func(*settle.Delivery) string { return "" }}},
+		"FIFO":                   {table: func(table *sqlq.Table) { table.FIFO, table.Priority = true, "" }},
+		"longer jobs":            {short: 20 * roundTrip},
+		"queue with one attempt, and a type with more": {options: settle.Options{MaxAttempts: 1}},
+		"type with one attempt": {enqueue: func(f far) {
+			f.enqueue(plannedJob, 0, last)
+			f.enqueue(onceJob, last, last+farWorkers)
+		}},
+		"job with one attempt": {enqueue: func(f far) {
+			f.enqueue(plannedJob, 0, last)
+			f.enqueue(plannedJob, last, last+farWorkers, job.AttemptLimit(1))
+		}},
+		"earlier job with one attempt": {enqueue: func(f far) {
+			f.enqueue(onceJob, 0, 1)
+			f.enqueue(plannedJob, 1, last+2*farWorkers)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			farPostgres(t, postgres.Options{}, c.table, func(t *testing.T, f far) {
+				f.blockAfterWarmUp(max(c.short, shortJob))
+				if c.enqueue != nil {
+					c.enqueue(f)
+				} else {
+					f.enqueue(plannedJob, 0, last+2*farWorkers)
+				}
+				f.serve(0, app.With(c.options))
+				f.awaitBlocked()
+				waiting := f.waiting()
+				assert.LessOrEqual(t, waiting, c.most)
+				assert.GreaterOrEqual(t, waiting, min(c.most, 1))
+				time.Sleep(100 * time.Millisecond)
+				assert.Zero(t, f.waiting(), "behind slow jobs")
+				assert.Equal(t, 1, f.awaitStarts(last + 1)[last].attempt)
+			})
+		})
+	}
+}
+
+func TestPrefetch_LeavesAnExplicitClaimAheadAlone(t *testing.T) {
+	farPostgres(t, postgres.Options{}, func(table *sqlq.Table) { table.ClaimAhead = 3 }, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		f.blockAfterWarmUp(shortJob)
+		f.enqueue(plannedJob, 0, warmUp+3*farWorkers)
+		f.serve(0)
+		f.awaitBlocked()
+		assert.Equal(t, 3, f.waiting())
+		time.Sleep(time.Second)
+		assert.Equal(t, 3, f.waiting())
+	})
+}
+
+func TestPrefetch_ShutdownReleasesWaitingJobs(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		const jobs = warmUp + 2*farWorkers
+		f.blockAfterWarmUp(shortJob)
+		f.enqueue(plannedJob, 0, jobs)
+		stop := f.serve(0)
+		f.awaitBlocked()
+		require.Positive(t, f.waiting())
+		stop()
+		time.Sleep(4 * roundTrip)
+		assert.Zero(t, f.waiting())
+		f.serve(1)
+		for _, r := range f.awaitStarts(jobs) {
+			assert.Equal(t, 1, r.attempt, "job %d", r.job)
+		}
+	})
+}
+
+func TestPrefetch_CrashSpendsNoAttemptOfWaitingJobs(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		const jobs = warmUp + 2*farWorkers
+		f.blockAfterWarmUp(shortJob)
+		f.enqueue(plannedJob, 0, jobs)
+		stop := f.serve(0)
+		f.awaitBlocked()
+		require.Positive(t, f.waiting())
+		f.cut.Store(true)
+		stop()
+		time.Sleep(31 * time.Second) // the lease
+		f.serve(1)
+		waitUntilEmpty(t, f.queue, time.Second)
+		for _, r := range f.awaitStarts(jobs + farWorkers) { // the slow jobs start twice
+			assert.Equal(t, 1, r.attempt, "job %d", r.job)
+		}
+	})
+}
+
+func TestPrefetch_DelaysAnUrgentJobByOneRound(t *testing.T) {
+	t.Parallel()
+	const urgent = 1000
+	for name, c := range map[string]struct {
+		queue  []app.Option
+		job    job.Option
+		rounds int
+	}{
+		"priority": {job: job.Priority(5), rounds: 2},
+		"tenant":   {queue: []app.Option{app.FairBy(control.ByKey)}, job: job.Key("small"), rounds: 100},
+	} {
+		t.Run(name, func(t *testing.T) {
+			farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+				f.enqueue(plannedJob, 0, warmUp+30*farWorkers, job.Key("import"))
+				f.serve(0, c.queue...)
+				f.awaitStarts(warmUp)
+				f.enqueue(plannedJob, urgent, urgent+1, c.job)
+				for i, r := range f.awaitStarts(warmUp + 30*farWorkers + 1) {
+					if r.job == urgent {
+						t.Log(i - warmUp)
+					}
+				}
+			})
+		})
+	}
+}
