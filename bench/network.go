@@ -42,6 +42,7 @@ func (d database) networkPart(workers int) part {
 	const takes = 10 * time.Millisecond
 	consumer := func(prefetch int) tableConsumer {
 		options := jobOptions(workers)
+		options.MaxCrashes = 3 // as in the app; nothing is claimed ahead by default without it
 		options.Prefetch = prefetch
 		return func(ctx context.Context, t *queueTable, n int) error {
 			line, err := network(os.Getenv(d.variable))

@@ -148,7 +148,12 @@ type Table struct {
 	Form Form
 	// ClaimAhead is how many rows a consumer claims in addition to those that its workers can start.
 	// A worker then takes its next row without waiting for the database, which raises the throughput
-	// of short handlers. The default is 0.
+	// of short handlers.
+	//
+	// With the default of 0 and [settle.Options].MaxCrashes, a consumer claims up to one row per worker
+	// ahead while short handlers have a backlog, and releases those rows if the handlers become slow.
+	// That excludes SQLite, FIFO, HandleTx and batches, and a Prefetch of Workers turns it off. A
+	// positive value always applies, and its rows wait however long the handlers take.
 	//
 	// Waiting rows are leased: other processes cannot take them, rows of a higher priority cannot
 	// overtake them, and without MaxCrashes a crash costs each one an attempt. A graceful shutdown

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -44,7 +45,6 @@ type farQueue[Q queue] struct {
 	history *history
 	config  app.Config
 	open    func(far bool) app.DB[Q]
-	client  *app.App[Q]
 	queue   Q
 	length  func(n int) time.Duration
 	cut     *atomic.Bool // disconnects the first process from PostgreSQL
@@ -56,8 +56,7 @@ type farQueue[Q queue] struct {
 func newFarQueue[Q queue](t *testing.T, table sqlq.Table, open func(far bool) app.DB[Q]) *farQueue[Q] {
 	f := &farQueue[Q]{t: t, history: newHistory(t), open: open, cut: new(atomic.Bool)}
 	f.config = app.Config{Table: table, Logger: f.history.logger(-1)}
-	f.client = app.New(open(false), f.config)
-	f.queue = f.client.EnqueueOnly(queueName)
+	f.queue = app.New(open(false), f.config).EnqueueOnly(queueName)
 	f.length = func(n int) time.Duration { return shortJob + time.Duration(n*7%5-2)*time.Millisecond }
 	return f
 }
@@ -140,13 +139,16 @@ func (f *farQueue[Q]) serve(process int, options ...app.Option) (stop func()) {
 
 func (f *farQueue[Q]) now() time.Duration { return time.Since(f.history.start) }
 
+func (f *farQueue[Q]) started() []run {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.starts
+}
+
 // awaitStarts returns the first n starts, within a millisecond of the last.
 func (f *farQueue[Q]) awaitStarts(n int) []run {
 	for ; f.now() < time.Minute; time.Sleep(time.Millisecond) {
-		f.mu.Lock()
-		starts := f.starts
-		f.mu.Unlock()
-		if len(starts) >= n {
+		if starts := f.started(); len(starts) >= n {
 			return starts[:n]
 		}
 	}
@@ -346,28 +348,25 @@ func TestPrefetch_CrashSpendsNoAttemptOfWaitingJobs(t *testing.T) {
 	})
 }
 
-func TestPrefetch_DelaysAnUrgentJobByOneRound(t *testing.T) {
+func TestPrefetch_LetsAnUrgentJobOvertakeTheBacklog(t *testing.T) {
 	t.Parallel()
-	const urgent = 1000
+	const backlog = warmUp + 50*farWorkers // half a second of work
 	for name, c := range map[string]struct {
 		queue  []app.Option
 		job    job.Option
-		rounds int
+		within time.Duration
 	}{
-		"priority": {job: job.Priority(5), rounds: 2},
-		"tenant":   {queue: []app.Option{app.FairBy(control.ByKey)}, job: job.Key("small"), rounds: 100},
+		"priority": {job: job.Priority(5), within: 3 * shortJob},
+		"tenant":   {queue: []app.Option{app.FairBy(control.ByKey)}, job: job.Key("small"), within: 400 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
-				f.enqueue(plannedJob, 0, warmUp+30*farWorkers, job.Key("import"))
+				f.enqueue(plannedJob, 0, backlog, job.Key("import"))
 				f.serve(0, c.queue...)
 				f.awaitStarts(warmUp)
-				f.enqueue(plannedJob, urgent, urgent+1, c.job)
-				for i, r := range f.awaitStarts(warmUp + 30*farWorkers + 1) {
-					if r.job == urgent {
-						t.Log(i - warmUp)
-					}
-				}
+				f.enqueue(plannedJob, backlog, backlog+1, c.job)
+				time.Sleep(c.within)
+				assert.True(t, slices.ContainsFunc(f.started(), func(r run) bool { return r.job == backlog }))
 			})
 		})
 	}
