@@ -46,8 +46,8 @@ type farQueue[Q queue] struct {
 	config  app.Config
 	open    func(far bool) app.DB[Q]
 	queue   Q
-	length  func(n int) time.Duration
-	cut     *atomic.Bool // disconnects the first process from PostgreSQL
+	length  func(n int) time.Duration // of the nth start; concurrent claims can reorder the jobs
+	cut     *atomic.Bool              // disconnects the first process from PostgreSQL
 
 	mu     sync.Mutex // guards starts
 	starts []run
@@ -118,8 +118,9 @@ func (f *farQueue[Q]) serve(process int, options ...app.Option) (stop func()) {
 		kind.Work(a.Router, func(ctx context.Context, n int, d *settle.Delivery) error {
 			f.mu.Lock()
 			f.starts = append(f.starts, run{job: n, process: process, attempt: d.Attempt, began: f.now()})
+			length := f.length(len(f.starts) - 1)
 			f.mu.Unlock()
-			return sleep(ctx, f.length(n))
+			return sleep(ctx, length)
 		})
 	}
 	a.Queue(queueName, farWorkers, options...)
@@ -258,12 +259,12 @@ func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 		enqueue func(far) // the jobs up to last, and at least one more
 		most    int       // waiting rows; if it is positive, some must wait
 	}{
-		"defaults":               {most: farWorkers},
-		"small Prefetch":         {options: settle.Options{Prefetch: farWorkers + 2}, most: 2},
-		"Prefetch Workers":       {options: settle.Options{Prefetch: farWorkers}},
-		"Lane, so no MaxCrashes": {options: settle.Options{Lane: func(*settle.Delivery) string { return "" }}},
-		"FIFO":                   {table: func(table *sqlq.Table) { table.FIFO, table.Priority = true, "" }},
-		"longer jobs":            {short: 20 * roundTrip},
+		"defaults":         {most: farWorkers},
+		"small Prefetch":   {options: settle.Options{Prefetch: farWorkers + 2}, most: 2},
+		"Prefetch Workers": {options: settle.Options{Prefetch: farWorkers}},
+		"no MaxCrashes":    {options: settle.Options{MaxCrashes: app.Off}},
+		"FIFO":             {table: func(table *sqlq.Table) { table.FIFO, table.Priority = true, "" }},
+		"longer jobs":      {short: 20 * roundTrip},
 		"queue with one attempt, and a type with more": {options: settle.Options{MaxAttempts: 1}},
 		"type with one attempt": {enqueue: func(f far) {
 			f.enqueue(plannedJob, 0, last)
