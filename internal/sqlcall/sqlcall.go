@@ -20,3 +20,12 @@ func Poll(ctx context.Context) context.Context { return context.WithValue(ctx, p
 
 // IsPoll reports whether ctx was marked by [Poll].
 func IsPoll(ctx context.Context) bool { return ctx.Value(pollKey{}) != nil }
+
+type onceKey struct{}
+
+// Once marks a call whose queries are rarely repeated, such as a check at start. Preparing them would
+// only add round trips. Their results must be text, numbers or booleans, whose format no setting changes.
+func Once(ctx context.Context) context.Context { return context.WithValue(ctx, onceKey{}, true) }
+
+// IsOnce reports whether ctx was marked by [Once].
+func IsOnce(ctx context.Context) bool { return ctx.Value(onceKey{}) != nil }

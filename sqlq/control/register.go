@@ -9,6 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
@@ -57,6 +58,7 @@ func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery],
 
 // registerTogether inserts the rows of the new queues, and sets the fields of each registration.
 func (c *Control) registerTogether(ctx context.Context, batch []*registration) error {
+	ctx = sqlcall.Once(ctx)
 	var warnings []error
 	if !c.checked.Load() {
 		warnings = c.store.PoolWarnings(ctx)

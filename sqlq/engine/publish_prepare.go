@@ -41,39 +41,54 @@ func (q *Queue) prepareAgain(ctx context.Context, db Execer, msgs []settle.Messa
 	return q.prepareFor(ctx, db, msgs)
 }
 
-// prepareFor is like prepare, and also loads the optional features that the messages need.
+// prepareFor is like prepare, with the optional features that the messages need.
 func (q *Queue) prepareFor(ctx context.Context, db Execer, msgs []settle.Message) (*inserts, error) {
-	in, err := q.prepare(ctx, db)
+	keys := slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" })
+	in, err := q.prepare(ctx, db, keys)
 	if err == nil && !in.layout.Has(schema.RoleExpiresAt) && q.table.ExpiresAt != "" && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Expires > 0 }) {
 		q.forget() // the column may have been added
-		in, err = q.prepare(ctx, db)
+		return q.prepare(ctx, db, keys)
 	}
-	if err != nil {
-		return nil, err
-	}
-	return q.learnKeys(ctx, db, in, msgs)
+	return in, err
 }
 
-// prepare reads the table's columns and compiles the statements, once. It reads on db, because a
-// caller in a transaction may hold the pool's last connection.
-func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
+// prepare reads the table's columns and compiles the statements, once. keys adds those for unique keys. It
+// reads on db, because a caller in a transaction may hold the pool's last connection.
+func (q *Queue) prepare(ctx context.Context, db Execer, keys bool) (*inserts, error) {
 	if q.invalid != nil {
 		return nil, q.invalid
 	}
-	q.mu.Lock()
-	in := q.inserts
-	q.mu.Unlock()
+	in := q.prepared(keys)
+	if in == nil {
+		defer q.loading.Join(ctx, q.db, db)()
+		in = q.prepared(keys)
+	}
 	if in != nil && in.layout.Serves(ctx, db) {
 		return in, nil
 	}
 	in, err := q.readInserts(ctx, db)
+	if err == nil && keys {
+		err = q.learnKeys(ctx, db, in)
+	}
 	if err != nil {
 		return nil, err
 	}
-	q.mu.Lock()
-	q.inserts = in
-	q.mu.Unlock()
+	if in.keyless == nil { // otherwise the next message with a key checks again
+		q.mu.Lock()
+		q.inserts = in
+		q.mu.Unlock()
+	}
 	return in, nil
+}
+
+// prepared returns the cached result of prepare, or nil.
+func (q *Queue) prepared(keys bool) *inserts {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.inserts == nil || keys && q.inserts.once == nil {
+		return nil
+	}
+	return q.inserts
 }
 
 // readInserts reads the table and builds the statements for messages without a key.

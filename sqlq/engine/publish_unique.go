@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
@@ -81,54 +80,44 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 	return nil
 }
 
-// learnKeys checks whether the table enforces unique keys. A negative result is not cached.
-func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []settle.Message) (*inserts, error) {
-	if in.once != nil || !slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" }) {
-		return in, nil
-	}
-	with, err := q.readInserts(ctx, db)
-	if err != nil {
-		return nil, err
-	}
-	l := with.layout
+// learnKeys adds the statements for unique keys to a new result of readInserts, or else sets keyless.
+func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts) error {
+	l := in.layout
 	switch {
 	case q.table.Unique == "":
-		with.keyless = errors.New("the table has no Unique column; set Table.Unique")
+		in.keyless = errors.New("the table has no Unique column; set Table.Unique")
 	case !l.Has(schema.RoleUnique):
-		with.keyless = fmt.Errorf("the table has no column %q; call Migrate or run the SQL that Diff returns", q.table.Unique)
+		in.keyless = fmt.Errorf("the table has no column %q; call Migrate or run the SQL that Diff returns", q.table.Unique)
 	default:
 		kept, err := schema.DialectOf(l).KeepsApart(ctx, db, l)
 		if err != nil {
-			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the unique key index: %w", err))
+			return q.db.Dialect.Explain(q.name, fmt.Errorf("checking the unique key index: %w", err))
 		}
 		if !kept {
-			with.keyless = fmt.Errorf("the table has no unique index on exactly %s; call Migrate or run the SQL that Diff returns", strings.Join(l.KeyColumns(), " and "))
-			return with, nil
+			in.keyless = fmt.Errorf("the table has no unique index on exactly %s; call Migrate or run the SQL that Diff returns", strings.Join(l.KeyColumns(), " and "))
+			return nil
 		}
 		if reason, err := schema.DialectOf(l).Keyless(ctx, db, l); err != nil {
-			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking support for unique keys: %w", err))
+			return q.db.Dialect.Explain(q.name, fmt.Errorf("checking support for unique keys: %w", err))
 		} else if reason != "" {
-			with.keyless = errors.New(reason)
-			return with, nil
+			in.keyless = errors.New(reason)
+			return nil
 		}
-		if with.once, err = newUniqueInserts(l); err != nil {
-			return nil, err
+		if in.once, err = newUniqueInserts(l); err != nil {
+			return err
 		}
 		clearsSteps, err := mayClearSteps(ctx, db, l)
 		if err != nil {
-			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the constraints on column %q: %w", l.Steps, err))
+			return q.db.Dialect.Explain(q.name, fmt.Errorf("checking the constraints on column %q: %w", l.Steps, err))
 		}
-		if with.waiting, err = newWaitingInserts(l, clearsSteps); err != nil {
-			return nil, err
+		if in.waiting, err = newWaitingInserts(l, clearsSteps); err != nil {
+			return err
 		}
-		if with.guards, err = compileGuards(l); err != nil {
-			return nil, err
+		if in.guards, err = compileGuards(l); err != nil {
+			return err
 		}
-		q.mu.Lock()
-		q.inserts = with
-		q.mu.Unlock()
 	}
-	return with, nil
+	return nil
 }
 
 // of returns the statements that insert o.

@@ -30,8 +30,9 @@ type Queue struct {
 	related []*schema.Layout // see [Queue.ReadsBeside]
 	admin   *admin.Queue
 
-	mu      sync.Mutex // guards inserts
-	inserts *inserts   // nil until first use
+	loading database.SharedLoad // of inserts
+	mu      sync.Mutex          // guards inserts
+	inserts *inserts            // nil until first use
 }
 
 var _ sqlq.Queue = (*Queue)(nil)
@@ -244,7 +245,7 @@ func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	in, err := q.prepare(ctx, q.db.DB)
+	in, err := q.prepare(ctx, q.db.DB, false)
 	if err != nil {
 		return "", err
 	}

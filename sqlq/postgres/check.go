@@ -8,7 +8,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
@@ -79,12 +78,19 @@ func (dialect) Waited(err error) bool { return hasCode(err, codeQueryCanceled) }
 // call of Check or CheckPool.
 type checker struct {
 	c              *pgx.Conn
+	pipeline       *driver.Pipeline // on c
+	queries        sharedQueries    // on pipeline
 	l              *schema.Layout
 	source         string
 	demand         connlimit.Pools
 	warnings       []error
-	rowSecurity    bool // row-level security applies to the user
 	missingIndexes []schema.Index
+	checks         [][]schema.Check // see readConstraints
+}
+
+func (p *pool) newChecker(c *pgx.Conn, l *schema.Layout, source string) *checker {
+	pipeline := &driver.Pipeline{Execer: connExecer{c}}
+	return &checker{c: c, pipeline: pipeline, queries: sharedQueries{pipeline}, l: l, source: source, demand: p.demand}
 }
 
 func (k *checker) warn(format string, args ...any) {
@@ -116,14 +122,16 @@ func (d dialect) Check(ctx context.Context, db driver.DB, l *schema.Layout, sour
 		return nil, d.Explain(source, err)
 	}
 	defer c.Release()
-	k := &checker{c: c.Conn(), l: l, source: source, demand: p.demand}
-	for _, step := range []func(context.Context) error{
-		k.settings, k.timeouts, k.timeZone, k.persistence, k.privileges, k.policies, k.rules, k.triggers, k.foreignKeys, k.replicaIdentity,
-		k.uniqueIndexes, k.groups, k.indexes, k.constraints,
-	} {
-		if err := step(ctx); err != nil {
-			return nil, d.Explain(source, err)
+	k := p.newChecker(c.Conn(), l, source)
+	err = k.pipeline.Run(ctx, k.settings, k.encoding, k.connectionLimit, k.timeouts, k.timeZone, k.persistence, k.privileges, k.policies,
+		k.rules, k.triggers, k.foreignKeys, k.uniqueIndexes, k.groups, k.indexes, k.readConstraints)
+	for _, step := range []func(context.Context) error{k.replicaIdentity, k.constraints} {
+		if err == nil {
+			err = step(ctx)
 		}
+	}
+	if err != nil {
+		return nil, d.Explain(source, err)
 	}
 	for _, i := range k.missingIndexes {
 		add, _ := d.AddIndex(l, &i)
@@ -143,17 +151,19 @@ func (dialect) CheckPool(ctx context.Context, db driver.DB, source string) ([]er
 	if !ok {
 		return nil, nil
 	}
-	k := &checker{l: new(schema.Layout), source: source, demand: p.demand}
-	err := p.p.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
-		k.c = c.Conn()
-		return k.settings(ctx)
-	})
+	c, err := p.p.Acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Release()
+	k := p.newChecker(c.Conn(), new(schema.Layout), source)
+	err = k.pipeline.Run(ctx, k.settings, k.encoding, k.connectionLimit)
 	return k.warnings, err
 }
 
 // indexes records the indexes that claims need and the table lacks.
 func (k *checker) indexes(ctx context.Context) (err error) {
-	k.missingIndexes, err = dialect{}.missingIndexes(ctx, k.c, k.l, k.rowSecurity)
+	k.missingIndexes, err = k.findMissingIndexes(ctx)
 	return err
 }
 

@@ -11,18 +11,20 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file checks that claims have the indexes they need, using the catalog and query plans.
 
-// missingIndexes returns the indexes that claims need and the table lacks.
+// findMissingIndexes returns the indexes that claims need and the table lacks.
 //
 // It checks the catalog first, because the planner may ignore an existing index if the table has
 // poor statistics. If a recommended index is absent, the plan shows whether another serves. With
 // row-level security only the catalog counts, because policies add conditions to the plan.
-func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *schema.Layout, rowSecurity bool) ([]schema.Index, error) {
+func (k *checker) findMissingIndexes(ctx context.Context) ([]schema.Index, error) {
+	l := k.l
 	needed := l.Indexes()
 	if len(needed) == 0 || l.Statements.Claim != "" {
 		return nil, nil
@@ -33,7 +35,7 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *schema.Layo
 	}
 	var missing []schema.Index
 	for i := range serve {
-		there, err := hasIndex(ctx, c, l, &serve[i])
+		there, err := hasIndex(ctx, k.queries, l, &serve[i])
 		if err != nil {
 			return nil, err
 		}
@@ -41,14 +43,18 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *schema.Layo
 			missing = append(missing, serve[i])
 		}
 	}
-	if len(missing) == 0 || rowSecurity {
-		return missing, nil
+	if len(missing) == 0 {
+		return nil, nil
+	}
+	var rowSecurity bool
+	if err := queryRow(ctx, k.queries, rowSecuritySQL, l.Ref()).Scan(&rowSecurity); err != nil || rowSecurity {
+		return missing, err
 	}
 	heads := *l
 	heads.Runs = false // runs need the same indexes, but add a harmless sort
 	l = &heads
 	for i := range needed {
-		if there, err := hasHeldIndex(ctx, c, l, &needed[i]); err != nil {
+		if there, err := hasHeldIndex(ctx, k.queries, l, &needed[i]); err != nil {
 			return nil, err
 		} else if !there {
 			return needed, nil
@@ -64,11 +70,11 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *schema.Layo
 	for n, q := range queries {
 		// A locking scan keeps a partial index's predicate as a filter, which would look like a
 		// missing index.
-		text, args, err := schema.Compile(d, strings.ReplaceAll(q, claimLock, ""))
+		text, args, err := schema.Compile(dialect{}, strings.ReplaceAll(q, claimLock, ""))
 		if err != nil {
 			return nil, err
 		}
-		p, err := replay.Value(ctx, text, nil, func() (*plan, error) { return explain(ctx, c, text, len(args)) })
+		p, err := replay.Value(ctx, text, nil, func() (*plan, error) { return explain(ctx, k.c, text, len(args)) })
 		switch {
 		case err != nil:
 			return nil, err
@@ -84,7 +90,7 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *schema.Layo
 
 // hasIndex reports whether the table has a valid B-tree index that starts with the columns of i in
 // the same order, and has an equivalent predicate or none.
-func hasIndex(ctx context.Context, c *pgx.Conn, l *schema.Layout, i *schema.Index) (there bool, err error) {
+func hasIndex(ctx context.Context, ex driver.Execer, l *schema.Layout, i *schema.Index) (there bool, err error) {
 	columns := make([]string, len(i.Columns))
 	options := make([]int16, len(i.Columns))
 	for n, r := range i.Columns {
@@ -108,7 +114,7 @@ func hasIndex(ctx context.Context, c *pgx.Conn, l *schema.Layout, i *schema.Inde
 		}
 		predicates = append(predicates, text)
 	}
-	err = sharedRow(ctx, c, `SELECT EXISTS (SELECT FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid JOIN pg_am AS m ON m.oid = x.relam
+	err = queryRow(ctx, ex, `SELECT EXISTS (SELECT FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid JOIN pg_am AS m ON m.oid = x.relam
 		WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND m.amname = 'btree'
 		AND coalesce(pg_get_expr(i.indpred, i.indrelid), '') = ANY ($4::text[])
 		AND $2::text[] = (SELECT (array_agg(a.attname::text ORDER BY k.n))[1:cardinality($2::text[])] FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
@@ -120,7 +126,7 @@ func hasIndex(ctx context.Context, c *pgx.Conn, l *schema.Layout, i *schema.Inde
 
 // hasHeldIndex reports whether the table has the index of in-flight rows. It returns true if i is
 // another index. The plan cannot show this, because the planner may skip it for so few rows.
-func hasHeldIndex(ctx context.Context, c *pgx.Conn, l *schema.Layout, i *schema.Index) (there bool, err error) {
+func hasHeldIndex(ctx context.Context, ex driver.Execer, l *schema.Layout, i *schema.Index) (there bool, err error) {
 	if i.Suffix != "held" {
 		return true, nil
 	}
@@ -128,7 +134,7 @@ func hasHeldIndex(ctx context.Context, c *pgx.Conn, l *schema.Layout, i *schema.
 	for n, r := range i.Columns {
 		columns[n] = l.ColumnName(r)
 	}
-	err = sharedRow(ctx, c, `SELECT EXISTS (SELECT FROM pg_index AS i WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND $2::text[] = (
+	err = queryRow(ctx, ex, `SELECT EXISTS (SELECT FROM pg_index AS i WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND $2::text[] = (
 		SELECT (array_agg(a.attname::text ORDER BY k.n))[1:array_length($2::text[], 1)] FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
 		JOIN pg_attribute AS a ON a.attrelid = i.indrelid AND a.attnum = k.attnum))`, l.Ref(), columns).Scan(&there)
 	return there, err

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -68,7 +66,7 @@ func (k *checker) policies(ctx context.Context) error {
 			return err
 		}
 	}
-	if k.rowSecurity = policies != nil; !k.rowSecurity {
+	if policies == nil {
 		return nil
 	}
 	if err := k.policySettings(ctx, policies); err != nil {
@@ -81,10 +79,10 @@ func (k *checker) policies(ctx context.Context) error {
 // security is inactive. It returns an error if no policy permits one of the commands in needs.
 func (k *checker) activePolicies(ctx context.Context, table string, needs []string) ([]policy, error) {
 	var active bool
-	if err := sharedRow(ctx, k.c, rowSecuritySQL, table).Scan(&active); err != nil || !active {
+	if err := queryRow(ctx, k.queries, rowSecuritySQL, table).Scan(&active); err != nil || !active {
 		return nil, err
 	}
-	policies, err := queryAll(ctx, k.c, pgx.RowToStructByPos[policy], `SELECT polname::text, polcmd::text, polpermissive, coalesce(pg_get_expr(polqual, polrelid), ''), coalesce(pg_get_expr(polwithcheck, polrelid), '')
+	policies, err := queryAll[policy](ctx, k.queries, `SELECT polname::text, polcmd::text, polpermissive, coalesce(pg_get_expr(polqual, polrelid), ''), coalesce(pg_get_expr(polwithcheck, polrelid), '')
 		FROM pg_policy WHERE polrelid = to_regclass($1::text) AND EXISTS (SELECT FROM unnest(polroles) AS r WHERE r = 0 OR pg_has_role(r, 'USAGE')) ORDER BY polname`, table)
 	if err != nil {
 		return nil, err
@@ -119,7 +117,7 @@ func (k *checker) policySettings(ctx context.Context, policies []policy) error {
 	for _, p := range policies {
 		for _, found := range settingCall.FindAllStringSubmatch(p.Using+" "+p.Check, -1) {
 			var value *string
-			if err := sharedRow(ctx, k.c, "SELECT nullif(current_setting($1::text, true), '')", found[1]).Scan(&value); err != nil {
+			if err := queryRow(ctx, k.queries, "SELECT nullif(current_setting($1::text, true), '')", found[1]).Scan(&value); err != nil {
 				return err
 			}
 			what := fmt.Sprintf("policy %q reads the session setting %s", p.Name, found[1])
@@ -129,7 +127,7 @@ func (k *checker) policySettings(ctx context.Context, policies []policy) error {
 				continue
 			}
 			var one int
-			err := sharedRow(ctx, k.c, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
+			err := queryRow(ctx, k.queries, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
 			if sqlState(err) != "" {
 				return k.configError(settingname.Database, fmt.Sprintf("%s, which is not defined, so every claim fails (%v)", what, err), fix)
 			}
@@ -141,7 +139,7 @@ func (k *checker) policySettings(ctx context.Context, policies []policy) error {
 	}
 	// A function that a policy calls may read further settings.
 	var one int
-	err := sharedRow(ctx, k.c, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
+	err := queryRow(ctx, k.queries, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
 	if sqlState(err) != "" {
 		return k.configError(settingname.Database, fmt.Sprintf("row level security of table %s fails for the user, so every claim fails (%v)", k.l.Ref(), err), "define the settings that its policies read, with ALTER ROLE ... SET or in the DSN, or grant BYPASSRLS")
 	}
@@ -157,7 +155,7 @@ func (k *checker) policyUpdates(ctx context.Context, policies []policy) error {
 // policyCheck rejects a table if the rows that a consumer writes to it cannot meet condition. dead
 // is true for the dead-letter table.
 func (k *checker) policyCheck(ctx context.Context, table, condition string, dead bool) error {
-	s, refused, err := k.l.Refused(ctx, k.queries(), "coalesce("+condition+", false)", dead)
+	s, refused, err := k.l.Refused(ctx, k.queries, "coalesce("+condition+", false)", dead)
 	if refused {
 		return k.l.Violates(k.source, "row level security of table "+table, "WITH CHECK "+condition, s)
 	}

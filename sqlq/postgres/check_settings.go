@@ -16,13 +16,13 @@ import (
 // This file checks the server and the effective session settings, whether those come from the
 // server, the database, the user or the DSN.
 
-// settings checks the server's version, writability, encoding, durability and connection limits, and
-// warns of a nullable RetryAfter that slows claims.
+// settings checks the server's version, writability and durability, and warns of a nullable RetryAfter
+// that slows claims.
 func (k *checker) settings(ctx context.Context) error {
 	var version int
 	var recovery, readOnlyDefault, syncs bool
 	var synchronous string
-	err := sharedRow(ctx, k.c, `SELECT current_setting('server_version_num')::int, pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool,
+	err := queryRow(ctx, k.queries, `SELECT current_setting('server_version_num')::int, pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool,
 		current_setting('synchronous_commit'), current_setting('fsync')::bool`).Scan(&version, &recovery, &readOnlyDefault, &synchronous, &syncs)
 	if recovery || readOnlyDefault {
 		closeConn(k.c) // a retry needs a new session
@@ -40,9 +40,6 @@ func (k *checker) settings(ctx context.Context) error {
 			Fix: "turn it off for this user and database", Transient: true,
 		}
 	}
-	if err := checkEncoding(ctx, k.queries()); err != nil {
-		return err
-	}
 	if !syncs {
 		k.warn("fsync is off, so a crash of the server's machine can corrupt the database; turn it on")
 	}
@@ -53,8 +50,10 @@ func (k *checker) settings(ctx context.Context) error {
 	if l.Has(schema.RolePriority) && l.Has(schema.RoleRetryAfter) && !l.Column(schema.RoleRetryAfter).NotNull {
 		k.warn("column %q is nullable in a table with priorities, so claims scan delayed rows; declare it NOT NULL", l.RetryAfter)
 	}
-	return k.connectionLimit(ctx)
+	return nil
 }
+
+func (k *checker) encoding(ctx context.Context) error { return checkEncoding(ctx, k.queries) }
 
 // connectionLimit warns if this process alone can exceed the lowest connection limit. Behind a
 // pooler, the limits apply to the pooler's connections instead.
@@ -71,7 +70,7 @@ func (k *checker) connectionWarning(ctx context.Context) (string, error) {
 	var name string
 	var limit int
 	var backend uint32
-	err := k.c.QueryRow(ctx, `SELECT name, n, pg_backend_pid() FROM (
+	err := queryRow(ctx, k.pipeline, `SELECT name, n, pg_backend_pid() FROM (
 		SELECT 'max_connections' AS name, current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int AS n
 		UNION ALL SELECT 'the CONNECTION LIMIT of the role', rolconnlimit FROM pg_roles WHERE rolname = session_user AND NOT rolsuper
 		UNION ALL SELECT 'the CONNECTION LIMIT of the database', datconnlimit FROM pg_database
@@ -137,13 +136,13 @@ func (dialect) Cuts(ctx context.Context, db driver.Execer) (all []schema.Cut, er
 // timeouts warns of timeouts that can end a delivery's transaction, connection or statements.
 func (k *checker) timeouts(ctx context.Context) error {
 	var idle, statement time.Duration
-	err := sharedRow(ctx, k.c, `SELECT coalesce(max(setting::bigint) FILTER (WHERE name = 'idle_session_timeout'), 0) * 1000000,
+	err := queryRow(ctx, k.queries, `SELECT coalesce(max(setting::bigint) FILTER (WHERE name = 'idle_session_timeout'), 0) * 1000000,
 		coalesce(max(setting::bigint) FILTER (WHERE name = 'statement_timeout'), 0) * 1000000 FROM pg_settings`).Scan(&idle, &statement)
 	if err != nil {
 		return err
 	}
 	if k.l.HoldsTx() {
-		cuts, err := dialect{}.Cuts(ctx, k.queries())
+		cuts, err := dialect{}.Cuts(ctx, k.queries)
 		if err != nil {
 			return err
 		}
@@ -167,7 +166,7 @@ func (k *checker) timeZone(ctx context.Context) error {
 		}
 		var name string
 		var seconds int64
-		err := sharedRow(ctx, k.c, `SELECT current_setting('TimeZone'), coalesce(max(abs(extract(epoch FROM (at AT TIME ZONE current_setting('TimeZone')) - (at AT TIME ZONE 'UTC')))), 0)::bigint
+		err := queryRow(ctx, k.queries, `SELECT current_setting('TimeZone'), coalesce(max(abs(extract(epoch FROM (at AT TIME ZONE current_setting('TimeZone')) - (at AT TIME ZONE 'UTC')))), 0)::bigint
 			FROM generate_series(statement_timestamp(), statement_timestamp() + interval '1 year', interval '5 days') AS at`).Scan(&name, &seconds)
 		if err != nil {
 			return err

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -19,18 +18,6 @@ import (
 
 // This file checks for properties of the table that can block claims and settlements: its
 // persistence, privileges, rules, triggers, foreign keys, unique indexes and publications.
-
-// queryAll runs a query and converts each row with read.
-func queryAll[T any](ctx context.Context, c *pgx.Conn, read func(pgx.CollectableRow) (T, error), query string, args ...any) ([]T, error) {
-	all, err := replay.Value(ctx, query, args, func() ([]T, error) {
-		rows, err := c.Query(ctx, query, args...)
-		if err != nil {
-			return nil, err
-		}
-		return pgx.CollectRows(rows, read)
-	})
-	return slices.Clone(all), err
-}
 
 // Unsafe implements schema.Dialect.
 func (d dialect) Unsafe(ctx context.Context, db driver.Execer, schemaName, table string) (reason, fix string, refused bool, err error) {
@@ -64,7 +51,7 @@ func (k *checker) persistence(ctx context.Context) error {
 		tables = append(tables, dead)
 	}
 	for _, table := range tables {
-		reason, fix, refused, err := dialect{}.Unsafe(ctx, k.queries(), k.l.Schema, table)
+		reason, fix, refused, err := dialect{}.Unsafe(ctx, k.queries, k.l.Schema, table)
 		switch {
 		case err != nil:
 			return err
@@ -87,6 +74,9 @@ func (n connExecer) Exec(ctx context.Context, sql string, args ...any) (int64, e
 func (n connExecer) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	return rowsOf(n.Conn.Query(ctx, sql, args...))
 }
+
+// Pipelines implements driver.Pipeliner.
+func (connExecer) Pipelines() {}
 
 func (n connExecer) Batch(ctx context.Context, steps []driver.Step) error {
 	return pipeline(ctx, n.Conn, steps)
@@ -128,7 +118,7 @@ func (k *checker) privileges(ctx context.Context) error {
 		privileges[i] = n.privilege
 		columns[i] = n.column
 	}
-	missing, err := queryAll(ctx, k.c, pgx.RowTo[string], `SELECT p || CASE WHEN by_column THEN ' (' || string_agg(quote_ident(c), ', ') || ')' ELSE '' END || ' on ' || t
+	missing, err := queryAll[string](ctx, k.queries, `SELECT p || CASE WHEN by_column THEN ' (' || string_agg(quote_ident(c), ', ') || ')' ELSE '' END || ' on ' || t
 		FROM (SELECT t, p, c, CASE WHEN p = 'DELETE' THEN false ELSE has_any_column_privilege(t, p) END AS by_column FROM unnest($1::text[], $2::text[], $3::text[]) AS n(t, p, c)
 			WHERE NOT has_table_privilege(t, p)) AS m
 		WHERE CASE WHEN p = 'DELETE' OR NOT by_column THEN true WHEN c = '' THEN false ELSE NOT has_column_privilege(t, c, p) END
@@ -146,7 +136,7 @@ func (k *checker) rules(ctx context.Context) error {
 		Name, Table, Event string
 		Instead, Publishes bool
 	}
-	found, err := queryAll(ctx, k.c, pgx.RowToStructByPos[rule], `SELECT r.rulename::text, c.oid::regclass::text, CASE r.ev_type WHEN '2' THEN 'UPDATE' WHEN '3' THEN 'INSERT' ELSE 'DELETE' END, r.is_instead,
+	found, err := queryAll[rule](ctx, k.queries, `SELECT r.rulename::text, c.oid::regclass::text, CASE r.ev_type WHEN '2' THEN 'UPDATE' WHEN '3' THEN 'INSERT' ELSE 'DELETE' END, r.is_instead,
 			r.ev_type = '3' AND c.oid = to_regclass($1::text)
 		FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = r.ev_class
 		WHERE r.ev_enabled IN ('O', 'A') AND (c.oid = to_regclass($1::text) AND (r.ev_type = '2' OR r.ev_type = '4' AND $3 OR r.ev_type = '3' AND (r.is_instead AND `+childless("$1::text")+` OR NOT r.is_instead AND $4))
@@ -186,7 +176,7 @@ func (k *checker) triggers(ctx context.Context) error {
 		Name, Table, Function string
 		Settles, Discards     bool
 	}
-	found, err := queryAll(ctx, k.c, pgx.RowToStructByPos[trigger], `SELECT tgname::text, tgrelid::regclass::text, tgfoid::regproc::text,
+	found, err := queryAll[trigger](ctx, k.queries, `SELECT tgname::text, tgrelid::regclass::text, tgfoid::regproc::text,
 			CASE WHEN own THEN tgtype & 16 <> 0 OR tgtype & 8 <> 0 AND $3 ELSE tgtype & 4 <> 0 END, own AND tgtype & 7 = 7 AND `+childless("$1::text")+`
 		FROM pg_trigger, LATERAL (SELECT tgrelid = to_regclass($1::text) AS own) AS o
 		WHERE NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgrelid IN (to_regclass($1::text), to_regclass($2::text))
@@ -211,7 +201,7 @@ func (k *checker) foreignKeys(ctx context.Context) error {
 	if !k.l.Deletes() {
 		return nil
 	}
-	who, err := queryAll(ctx, k.c, pgx.RowTo[string], `WITH RECURSIVE refers AS (SELECT * FROM pg_constraint AS c WHERE contype = 'f' AND conparentid = 0 AND `+enforced+`),
+	who, err := queryAll[string](ctx, k.queries, `WITH RECURSIVE refers AS (SELECT * FROM pg_constraint AS c WHERE contype = 'f' AND conparentid = 0 AND `+enforced+`),
 			gone AS (SELECT to_regclass($1::text)::oid AS rel UNION SELECT conrelid FROM refers JOIN gone ON confrelid = rel WHERE confdeltype = 'c')
 		SELECT format('foreign key %I of table %s', conname, conrelid::regclass) FROM refers JOIN gone ON confrelid = rel
 		WHERE confdeltype IN ('a', 'r', 'd') OR confdeltype = 'n' AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey) AND attnotnull)
@@ -230,7 +220,7 @@ func (k *checker) uniqueIndexes(ctx context.Context) error {
 		Columns []string
 		Dead    bool
 	}
-	found, err := queryAll(ctx, k.c, pgx.RowToStructByPos[index], `SELECT i.indexrelid::regclass::text, (SELECT array_agg(coalesce(a.attname::text, '()') ORDER BY k.n) FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
+	found, err := queryAll[index](ctx, k.queries, `SELECT i.indexrelid::regclass::text, (SELECT array_agg(coalesce(a.attname::text, '()') ORDER BY k.n) FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
 			LEFT JOIN pg_attribute AS a ON a.attrelid = i.indrelid AND a.attnum = k.attnum WHERE k.n <= i.indnkeyatts), i.indrelid IS NOT DISTINCT FROM to_regclass($2::text)
 		FROM pg_index AS i WHERE i.indisunique AND i.indpred IS NULL AND i.indrelid IN (to_regclass($1::text), to_regclass($2::text)) ORDER BY 1`, k.l.Ref(), k.deadTable())
 	for _, i := range found {

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -98,7 +97,7 @@ func (k *checker) groups(ctx context.Context) error {
 			continue
 		}
 		var kept string
-		err := sharedRow(ctx, k.c, fmt.Sprintf("SELECT CAST(CAST(CAST($1 AS text) AS %s) AS text)", c.Exact), value).Scan(&kept)
+		err := queryRow(ctx, k.queries, fmt.Sprintf("SELECT CAST(CAST(CAST($1 AS text) AS %s) AS text)", c.Exact), value).Scan(&kept)
 		switch {
 		case isValueError(err):
 			return l.Unfit(k.source, i == 1, "does not accept", err)
@@ -109,20 +108,20 @@ func (k *checker) groups(ctx context.Context) error {
 		}
 	}
 	type parent struct{ Table, Column string }
-	parents, err := queryAll(ctx, k.c, pgx.RowToStructByPos[parent], `SELECT c.confrelid::regclass::text, quote_ident(p.attname) FROM pg_constraint AS c
+	parents, err := queryAll[parent](ctx, k.queries, `SELECT c.confrelid::regclass::text, quote_ident(p.attname) FROM pg_constraint AS c
 		JOIN pg_attribute AS a ON a.attrelid = c.conrelid AND a.attname = $2::text AND c.conkey = ARRAY[a.attnum]
 		JOIN pg_attribute AS p ON p.attrelid = c.confrelid AND p.attnum = c.confkey[1]
 		WHERE c.contype = 'f' AND c.conrelid = to_regclass($1::text) AND `+enforced, l.Ref(), l.Group)
 	for _, p := range parents {
 		if err == nil {
-			err = l.Named(ctx, k.queries(), k.source, p.Table, p.Column)
+			err = l.Named(ctx, k.queries, k.source, p.Table, p.Column)
 		}
 	}
 	if err != nil || l.Use.Dead == "" || c.Exact == "text" && l.Use.Dead == l.GroupValue+".dead" { // no collation ignores letters
 		return err
 	}
 	var same bool
-	err = sharedRow(ctx, k.c, fmt.Sprintf("SELECT EXISTS (SELECT FROM (SELECT %s FROM %s WHERE false UNION ALL SELECT CAST(CAST($1 AS text) AS %s)) AS v(g) WHERE g = CAST(CAST($2 AS text) AS %s))",
+	err = queryRow(ctx, k.queries, fmt.Sprintf("SELECT EXISTS (SELECT FROM (SELECT %s FROM %s WHERE false UNION ALL SELECT CAST(CAST($1 AS text) AS %s)) AS v(g) WHERE g = CAST(CAST($2 AS text) AS %s))",
 		l.Q(schema.RoleGroup), l.Ref(), c.Exact, c.Exact), l.Use.Dead, l.GroupValue).Scan(&same)
 	if same {
 		return l.SameGroup(k.source)
@@ -130,20 +129,28 @@ func (k *checker) groups(ctx context.Context) error {
 	return err
 }
 
-// constraints rejects CHECK constraints that no claimed, settled or dead-lettered row can meet. It
-// warns of those that rows already in the queue would violate.
-func (k *checker) constraints(ctx context.Context) error {
+// readConstraints reads the CHECK constraints of the table, and then those of its dead-letter table.
+func (k *checker) readConstraints(ctx context.Context) error {
 	for _, table := range []any{k.l.Ref(), k.deadTable()} {
 		if table == nil {
 			continue
 		}
-		checks, err := queryAll(ctx, k.c, pgx.RowToStructByPos[schema.Check], `SELECT c.conname::text, pg_get_expr(c.conbin, c.conrelid),
+		checks, err := queryAll[schema.Check](ctx, k.queries, `SELECT c.conname::text, pg_get_expr(c.conbin, c.conrelid),
 				(SELECT coalesce(array_agg(a.attname::text), '{}') FROM unnest(c.conkey) AS k(n) JOIN pg_attribute AS a ON a.attrelid = c.conrelid AND a.attnum = k.n)
 			FROM pg_constraint AS c WHERE c.conrelid = to_regclass($1::text) AND c.contype = 'c' AND `+enforced+` ORDER BY c.conname`, table)
 		if err != nil {
 			return err
 		}
-		warnings, err := k.l.Meets(ctx, k.queries(), k.source, checks, table != k.l.Ref(), len(k.missingIndexes) == 0)
+		k.checks = append(k.checks, checks)
+	}
+	return nil
+}
+
+// constraints rejects CHECK constraints that no claimed, settled or dead-lettered row can meet. It
+// warns of those that rows already in the queue would violate. It follows readConstraints and indexes.
+func (k *checker) constraints(ctx context.Context) error {
+	for i, checks := range k.checks {
+		warnings, err := k.l.Meets(ctx, k.queries, k.source, checks, i > 0, len(k.missingIndexes) == 0)
 		if err != nil {
 			return err
 		}

@@ -53,7 +53,7 @@ func (dialect) Indexed(ctx context.Context, db driver.DB, l *schema.Layout, i *s
 		return false, false, err
 	}
 	defer c.Release()
-	if there, err = hasIndex(ctx, c.Conn(), l, i); there || err != nil {
+	if there, err = hasIndex(ctx, sharedQueries{connExecer{c.Conn()}}, l, i); there || err != nil {
 		return there, false, err
 	}
 	err = c.QueryRow(ctx, "SELECT EXISTS ("+selectIndex(&l.Table, i)+")").Scan(&taken)

@@ -56,6 +56,9 @@ type pool struct {
 // Line returns the line in which the pool's statements wait.
 func (p *pool) Line() *admission.Line { return p.line }
 
+// Pipelines implements driver.Pipeliner.
+func (*pool) Pipelines() {}
+
 // Overflows reports whether lease renewals can run while the pool is exhausted.
 func (p *pool) Overflows() bool { return p.overflow != nil }
 

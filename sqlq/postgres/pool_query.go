@@ -5,6 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -20,6 +21,9 @@ func (p *pool) Query(ctx context.Context, sql string, args ...any) (driver.Rows,
 	settings := plannerSteps(ctx, c.Conn.Conn(), nil)
 	r := &pooledRows{conn: c}
 	if len(settings) == 0 {
+		if sqlcall.IsOnce(ctx) && c.Conn.Conn().Config().DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
+			args = append([]any{pgx.QueryExecModeExec}, args...)
+		}
 		r.Rows, err = c.Query(ctx, sql, args...)
 	} else {
 		var b pgx.Batch

@@ -149,6 +149,10 @@ func (q *Queue) messages(ctx context.Context, ex driver.Execer, deadLetter strin
 		return nil, fmt.Errorf("%s: the transaction is nil; pass one, or use the method without the In suffix", q.name)
 	}
 	known := q.cached.Load()
+	if known == nil && deadLetter == "" {
+		defer q.loading.Join(ctx, q.db, ex)()
+		known = q.cached.Load()
+	}
 	if known != nil && deadLetter == "" && known.l.Serves(ctx, ex) {
 		return known, nil
 	}

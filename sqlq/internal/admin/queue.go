@@ -23,6 +23,7 @@ type Queue struct {
 
 	tx, searches driver.Execer // see [Queue.forChange]; otherwise nil
 
+	loading     database.SharedLoad         // of cached
 	cached      atomic.Pointer[messages]    // nil until first use
 	depthLayout atomic.Pointer[depthLayout] // nil until the first call of Depth
 }

@@ -78,6 +78,9 @@ func (m mark) hasSlot() bool {
 	return !m.ticket.admitted.IsZero()
 }
 
+// HasSlot reports whether the call under ctx holds a slot.
+func HasSlot(ctx context.Context) bool { return markOf(ctx).hasSlot() }
+
 // As returns a context whose statements each wait for a slot as the given call. If ctx has a slot, they
 // use that one instead.
 func (l *Line) As(ctx context.Context, c Call) context.Context {

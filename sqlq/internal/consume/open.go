@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -372,7 +373,7 @@ func (s *consumer) begin(ctx context.Context) {
 	if !mayIdle && s.checkRevived == nil {
 		return
 	}
-	found := s.probe(ctx, admission.Start)
+	found := s.probe(sqlcall.Once(ctx), admission.Start)
 	s.beginsIdle.Store(mayIdle && found.Empty)
 	s.watchRevived(ctx, found)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -38,16 +39,19 @@ func Run(ctx context.Context, db Database, sets []sqlq.Migrations) error {
 		return err
 	}
 	logger := logs.For(ctx, db.Logger)
+	ctx = sqlcall.Once(ctx)
+	catalog := &driver.Pipeline{Execer: db.Pool}
 	var tables []*tableMigration
+	var reads []func(context.Context) error
 	for _, target := range targets {
-		m := &tableMigration{db: db, target: target, logger: logger.With("table", target.Table.Name)}
-		if err := m.inspect(ctx); err != nil {
-			return m.explain(ctx, err)
-		}
-		if err := m.warnOfOtherSchema(ctx); err != nil {
-			return m.explain(ctx, err)
-		}
+		m := &tableMigration{db: db, catalog: catalog, target: target, logger: logger.With("table", target.Table.Name)}
 		tables = append(tables, m)
+		for _, read := range []func(context.Context) error{m.inspect, m.warnOfOtherSchema} {
+			reads = append(reads, func(ctx context.Context) error { return m.explain(ctx, read(ctx)) })
+		}
+	}
+	if err := catalog.Run(ctx, reads...); err != nil {
+		return err
 	}
 	for _, m := range tables {
 		if err := m.run(ctx); err != nil {
@@ -97,6 +101,7 @@ var errMigrationLocked = errors.New("another process is migrating the table")
 // tableMigration brings one table up to date.
 type tableMigration struct {
 	db       Database
+	catalog  driver.Execer // db.Pool, for the reads that precede all changes
 	target   *Target
 	logger   *slog.Logger
 	outdated bool // the table or one of its columns is missing
@@ -110,7 +115,7 @@ func (m *tableMigration) inspect(ctx context.Context) error {
 		m.outdated = len(changes) > 0
 		return err
 	}
-	err := m.read(ctx, func() error { return check(m.db.Pool) })
+	err := m.read(ctx, func() error { return check(m.catalog) })
 	var config *settle.ConfigError
 	if errors.As(err, &config) && config.Err == nil {
 		// The catalog can show half of a table that another process is creating.
@@ -247,6 +252,9 @@ func (m *tableMigration) blocked(err error) bool {
 
 // explain adds the table's name and the dialect's advice to err, and the error of ctx if that has ended.
 func (m *tableMigration) explain(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
 	if stopped := ctx.Err(); stopped != nil && !errors.Is(err, stopped) {
 		err = fmt.Errorf("%w: %w", err, stopped)
 	}

@@ -243,23 +243,41 @@ type IndexBuild struct {
 	build string
 }
 
+// indexState is an index with the result of Dialect.IndexState.
+type indexState struct {
+	*schema.Index
+	exists, valid bool
+}
+
 // MissingIndexes returns the indexes that are missing or invalid. The table must have all its columns.
 func (g *Target) MissingIndexes(ctx context.Context, d schema.Dialect, db driver.DB) ([]IndexBuild, error) {
 	if g.Columns != nil {
 		return nil, nil
 	}
+	indexes := g.Table.AllIndexes()
+	states := make([]indexState, len(indexes))
+	catalog := &driver.Pipeline{Execer: db}
+	var reads []func(context.Context) error
+	for n, usual := range indexes {
+		reads = append(reads, func(ctx context.Context) (err error) {
+			s := &states[n]
+			if s.Index, err = g.finalIndex(ctx, d, catalog, usual); err == nil {
+				s.exists, s.valid, err = d.IndexState(ctx, catalog, &g.Table, s.Index)
+			}
+			return err
+		})
+	}
+	if err := catalog.Run(ctx, reads...); err != nil {
+		return nil, err
+	}
 	var all []IndexBuild
-	for _, usual := range g.Table.AllIndexes() {
-		i, err := g.finalIndex(ctx, d, db, usual)
-		if err != nil {
-			return nil, err
-		}
+	for _, i := range states {
 		build, alone, err := g.buildStatement(ctx, d, db, i)
 		if err != nil {
 			return nil, err
 		}
 		if build != "" {
-			all = append(all, IndexBuild{Name: g.Table.Name + "_" + i.Suffix, NoTransaction: alone, table: &g.Table, index: i, build: build})
+			all = append(all, IndexBuild{Name: g.Table.Name + "_" + i.Suffix, NoTransaction: alone, table: &g.Table, index: i.Index, build: build})
 		}
 	}
 	return all, nil
@@ -267,12 +285,11 @@ func (g *Target) MissingIndexes(ctx context.Context, d schema.Dialect, db driver
 
 // buildStatement returns the result of Dialect.AddIndex, or "" if the table has a valid index with the
 // name or the definition of i.
-func (g *Target) buildStatement(ctx context.Context, d schema.Dialect, db driver.DB, i *schema.Index) (text string, alone bool, err error) {
-	t := &g.Table
-	exists, valid, err := d.IndexState(ctx, db, t, i)
-	if err != nil || valid {
-		return "", false, err
+func (g *Target) buildStatement(ctx context.Context, d schema.Dialect, db driver.DB, i indexState) (text string, alone bool, err error) {
+	if i.valid {
+		return "", false, nil
 	}
+	t := &g.Table
 	found, err := d.Found(ctx, db, t.Schema, t.Name)
 	if err != nil {
 		return "", false, err
@@ -280,16 +297,16 @@ func (g *Target) buildStatement(ctx context.Context, d schema.Dialect, db driver
 	l := t.Assumed(d, found...)
 	served := false
 	switch {
-	case exists: // an invalid index slows writes down, so it is replaced in any case
+	case i.exists: // an invalid index slows writes down, so it is replaced in any case
 	case i.Unique:
 		served, err = d.KeepsApart(ctx, db, l)
 	default:
-		served, _, err = d.Indexed(ctx, db, l, i)
+		served, _, err = d.Indexed(ctx, db, l, i.Index)
 	}
 	if err != nil || served {
 		return "", false, err
 	}
-	text, alone = d.AddIndex(l, i)
+	text, alone = d.AddIndex(l, i.Index)
 	return text, alone, nil
 }
 

@@ -42,11 +42,11 @@ func (m *tableMigration) warnOfOtherSchema(ctx context.Context) error {
 		return nil
 	}
 	return m.read(ctx, func() error {
-		home, err := m.db.Dialect.Home(ctx, m.db.Pool, m.target.Table.Name)
+		home, err := m.db.Dialect.Home(ctx, m.catalog, m.target.Table.Name)
 		if err != nil || home == "" {
 			return err
 		}
-		first, err := d.FirstSchema(ctx, m.db.Pool)
+		first, err := d.FirstSchema(ctx, m.catalog)
 		if err == nil && !strings.EqualFold(first, home) {
 			m.logger.Warn("table found outside the current schema", "schema", home, "current_schema", first,
 				"hint", "if it is another service's table, set app.Config.TablePrefix or Table.Schema; otherwise put its schema first in search_path")

@@ -1,6 +1,6 @@
 // Package replay lets the queues of one table share the results of their start-up queries. The first
-// queue records them. The others run the same checks, and send only the queries that differ, such as
-// those about their own name. Errors are never shared.
+// queue records them, and sends each only once. The others run the same checks, and send only the queries
+// that differ, such as those about their own name. Errors are never shared.
 package replay
 
 import (
@@ -86,7 +86,7 @@ func Value[T any](ctx context.Context, query string, args []any, run func() (T, 
 		return run()
 	}
 	key := keyOf(query, args)
-	if known, ok := r.results[key].(T); ok && !r.records {
+	if known, ok := r.results[key].(T); ok {
 		return known, nil
 	}
 	result, err := run()

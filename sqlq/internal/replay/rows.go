@@ -23,7 +23,7 @@ func Query(ctx context.Context, query string, args []any, run func() (Rows, erro
 		return run()
 	}
 	key := keyOf(query, args)
-	if known, ok := r.results[key].(player); ok && !r.records {
+	if known, ok := r.results[key].(player); ok {
 		return &known, nil
 	}
 	rows, err := run()
