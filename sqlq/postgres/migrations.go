@@ -44,19 +44,10 @@ func (dialect) DropIndex(t *schema.Table, i *schema.Index) string {
 
 // Indexed implements schema.Dialect.
 func (dialect) Indexed(ctx context.Context, db driver.DB, l *schema.Layout, i *schema.Index) (there, taken bool, err error) {
-	p, ok := db.(*pool)
-	if !ok {
-		return false, false, nil
-	}
-	c, err := p.p.Acquire(ctx)
-	if err != nil {
-		return false, false, err
-	}
-	defer c.Release()
-	if there, err = hasIndex(ctx, sharedQueries{connExecer{c.Conn()}}, l, i); there || err != nil {
+	if there, err = hasIndex(ctx, sharedQueries{db}, l, i); there || err != nil {
 		return there, false, err
 	}
-	err = c.QueryRow(ctx, "SELECT EXISTS ("+selectIndex(&l.Table, i)+")").Scan(&taken)
+	err = queryRow(ctx, db, "SELECT EXISTS ("+selectIndex(&l.Table, i)+")").Scan(&taken)
 	return false, taken, err
 }
 

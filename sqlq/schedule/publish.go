@@ -88,13 +88,8 @@ func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs [
 	err = database.CommitLimited(ctx, r.table.DB, func(ex driver.Execer) error {
 		moving, cancel := database.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 		defer cancel()
-		for _, c := range changes {
-			if c.afterwards != nil {
-				continue
-			}
-			if err := r.move(moving, ex, c); err != nil {
-				return err
-			}
+		if err := r.move(moving, ex, changes...); err != nil {
+			return err
 		}
 		if len(msgs) > 0 {
 			if r.polling { // a few entries that wait would stop all others

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -56,7 +57,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if p.servedBy(known, now) {
 		return nil
 	}
-	changes := []change{{id: id, from: known, to: now}, pauseCheck(rows, p.id)}
+	changes := p.startChanges(rows, known, now)
 	if p.hasDueInstant(rows, now) { // that instant is the run at start
 		_, err := r.publish(ctx, p, p.To, changes, nil)
 		return err
@@ -82,6 +83,17 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	return nil
 }
 
+// startChanges returns the changes that advance the entry's start row from known.
+func (p *entryState) startChanges(rows map[string]stamp, known stamp, now time.Time) []change {
+	return []change{{id: startID(&p.Entry), from: known, to: now}, pauseCheck(rows, p.id)}
+}
+
+// withStartKey returns m with the unique key of the entry's runs at start.
+func (r *runner) withStartKey(p *entryState, m settle.Message) settle.Message {
+	m.Unique.Key = "schedule-start-" + digest(r.table.Ref()+escape(p.Name))
+	return m
+}
+
 // publishStartJob publishes m, unless the job of an earlier start is unfinished. A job that kills its
 // process would otherwise add another at each restart.
 func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []change, m settle.Message) (publication, error) {
@@ -90,8 +102,7 @@ func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []c
 		// A duplicate needs no warning: a unique key is how an entry limits its runs at start.
 		return r.publish(ctx, p, to, changes, []settle.Message{m})
 	}
-	keyed := m
-	keyed.Unique.Key = "schedule-start-" + digest(r.table.Ref()+escape(p.Name))
+	keyed := r.withStartKey(p, m)
 	result, keyErr := r.publish(ctx, p, to, changes, []settle.Message{keyed})
 	if !r.mayRejectKey(keyErr, p.failed) {
 		if keyErr != nil || result.skipped == 0 {
@@ -146,7 +157,7 @@ func (t startTarget) PublishIn(ctx context.Context, tx driver.Execer, msgs ...se
 	if err := t.Target.PublishIn(ctx, tx, msgs...); err != nil {
 		return err
 	}
-	if symptom.CrashedWithin(ctx, msgs[0].Type, startWindow) {
+	if slices.ContainsFunc(msgs, func(m settle.Message) bool { return symptom.CrashedWithin(ctx, m.Type, startWindow) }) {
 		return errJobCrashed
 	}
 	return nil

@@ -125,6 +125,14 @@ func runRowID(name, table string, runs []Run) string {
 	return id
 }
 
+// with returns the id of the row once it also has some newer runs, whose jobs are in the given table.
+func (old runRow) with(name, table string, runs []Run) string {
+	if old.table != table { // its ids would name other jobs
+		old.runs = nil
+	}
+	return runRowID(name, table, slices.Concat(runs, old.runs))
+}
+
 // runs returns the runs that a publication of msgs at the given time has enqueued or skipped, newest first.
 func (result publication) runs(msgs []settle.Message, trigger Trigger, now time.Time) (runs []Run) {
 	for i, receipt := range slices.Backward(result.receipts) {
@@ -159,13 +167,10 @@ func (r *runner) writeRuns(ctx context.Context, p *entryState, rows map[string]s
 			}
 		}
 		old := readRunRow(rows, p.Name)
-		if old.table != table { // its ids would name other jobs
-			old.runs = nil
-		}
 		if unchanged != "" && old.id == unchanged {
 			return errors.New("the row is unchanged after the UPDATE: a trigger, rule or policy suppresses it; allow updates of this table")
 		}
-		n, err := r.replaceRow(ctx, old.id, runRowID(p.Name, table, slices.Concat(runs, old.runs)), runs[0].At)
+		n, err := r.replaceRow(ctx, old.id, old.with(p.Name, table, runs), runs[0].At)
 		if err != nil || n > 0 {
 			return err
 		}
@@ -181,10 +186,16 @@ func (r *runner) writeRuns(ctx context.Context, p *entryState, rows map[string]s
 // replaceRow gives a row another id and time, or inserts it if from is empty. It returns the number of rows
 // that it has written.
 func (r *runner) replaceRow(ctx context.Context, from, to string, at time.Time) (int64, error) {
+	text, args := r.replacement(from, to, at)
+	return r.table.Write(ctx, text, args)
+}
+
+// replacement returns the statement of replaceRow.
+func (r *runner) replacement(from, to string, at time.Time) (string, schema.Args) {
 	q := r.table.DB.Dialect.Quote
 	statement := "UPDATE %s SET %s = :to, %s = :at WHERE %[2]s = :from"
 	if from == "" {
 		statement = "INSERT INTO %s (%s, %s) VALUES (:to, :at)"
 	}
-	return r.table.Write(ctx, fmt.Sprintf(statement, r.table.Ref(), q("entry"), q("last_at")), schema.Args{"from": from, "to": to, "at": formatTime(at)})
+	return fmt.Sprintf(statement, r.table.Ref(), q("entry"), q("last_at")), schema.Args{"from": from, "to": to, "at": formatTime(at)}
 }

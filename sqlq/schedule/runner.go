@@ -14,11 +14,13 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/gather"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
@@ -45,6 +47,7 @@ type runner struct {
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks
 	polling    bool           // it runs the entries, instead of one call such as RunNow
+	starts     gather.Group[Target, *groupedStart]
 	readiness
 
 	rivalCheck, insertCheck, seedCheck, recordCheck, lastRunCheck, claimCheck outage.Check
@@ -249,10 +252,15 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 		}
 	}
 	rows = r.insertNew(ctx, free, rows, now)
+	groupable := groupableStarts(free)
 	for _, p := range free {
 		r.goroutines.Go(func() {
+			own := rows.of(p)
+			if groupable[p] {
+				r.startInGroup(ctx, p, own, now)
+			}
 			r.tokens <- struct{}{}
-			wait := r.pollEntry(ctx, p, rows.of(p), now)
+			wait := r.pollEntry(ctx, p, own, now)
 			<-r.tokens
 			p.busy.Store(false)
 			waits <- wait
@@ -277,14 +285,8 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 	if p.removed.Load() { // after busy was set, so that Remove waits if this misses it
 		return maxPollInterval
 	}
-	within, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	// The finding lasts long enough to be reported only if a function of the entry blocks.
-	hang := symptom.NewReporter(ctx)
-	hang.Set(symptom.Finding{Kind: symptom.Service, Source: r.table.Source, Since: time.Now(), Text: fmt.Sprintf("Publishing entry %q hangs.", p.Name)})
-	defer hang.Set()
 	var next time.Time
-	err := panics.Call(fmt.Sprintf("schedule: the When or To of entry %q", p.Name), func() (err error) {
+	err := r.callEntry(ctx, p, func(within context.Context) (err error) {
 		startErr := r.runOnStart(within, p, known, now)
 		next, err = r.advance(within, p, known, now)
 		return cmp.Or(err, startErr)
@@ -307,8 +309,22 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 	return max(next.Sub(now), 0)
 }
 
+// callEntry runs work that calls the entry's functions, which may panic or block.
+func (r *runner) callEntry(ctx context.Context, p *entryState, work func(context.Context) error) error {
+	within, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	// The finding lasts long enough to be reported only if a function of the entry blocks.
+	hang := symptom.NewReporter(ctx)
+	hang.Set(symptom.Finding{Kind: symptom.Service, Source: r.table.Source, Since: time.Now(), Text: fmt.Sprintf("Publishing entry %q hangs.", p.Name)})
+	defer hang.Set()
+	return panics.Call(fmt.Sprintf("schedule: the When or To of entry %q", p.Name), func() error { return work(within) })
+}
+
 // read returns the database's time and the last time of each entry.
 func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stamp, err error) {
+	if !r.opened {
+		ctx = sqlcall.Once(ctx)
+	}
 	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, callTimeout)
 	defer end()
 	if now, err = r.clock(ctx); err != nil {

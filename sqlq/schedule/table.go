@@ -84,10 +84,9 @@ func (r *runner) checkAtStart(ctx context.Context) error {
 	if invalid, _ := r.table.Check(ctx); invalid != nil { // the next statement reports other errors
 		return invalid
 	}
-	err = r.table.Explain("checking the table", database.TransactLimited(ctx, r.table.DB, r.table.DB.DB, func(ex driver.Execer) error {
-		_, err := r.set(ctx, ex, "", "", time.Unix(0, 0)) // matches no row
-		return err
-	}))
+	text, args := r.update(change{to: time.Unix(0, 0)}) // matches no row
+	_, err = r.table.Write(ctx, text, args)
+	err = r.table.Explain("checking the table", err)
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		return err
@@ -131,50 +130,100 @@ func isOvertaken(err error) bool {
 	return ok
 }
 
-// move applies a change, or returns an [*overtakenError].
-func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (err error) {
-	if !c.before.IsZero() {
-		now, err := r.timeOn(ctx, ex)
+// move applies changes in order, or returns an [*overtakenError]. It sends them together, except that
+// a change with before reads the clock once the earlier rows are locked.
+func (r *runner) move(ctx context.Context, ex driver.Execer, changes ...change) error {
+	var moves []*rowMove
+	for _, c := range changes {
+		if c.afterwards != nil {
+			continue
+		}
+		if !c.before.IsZero() {
+			if err := r.sendMoves(ctx, ex, moves); err != nil {
+				return err
+			}
+			moves = nil
+			now, err := r.timeOn(ctx, ex)
+			if err != nil {
+				return err
+			}
+			if !now.Before(c.before) {
+				c.to = time.Time{}
+			}
+		}
+		moves = append(moves, &rowMove{change: c})
+	}
+	return r.sendMoves(ctx, ex, moves)
+}
+
+// rowMove is a change with the results of its statements.
+type rowMove struct {
+	change
+	updated int64
+	is      stamp // after the update
+}
+
+// sendMoves updates each row and reads it again, which locks it unless the change is unlocked.
+func (r *runner) sendMoves(ctx context.Context, ex driver.Execer, moves []*rowMove) error {
+	if len(moves) == 0 {
+		return nil
+	}
+	var steps []driver.Step
+	for _, m := range moves {
+		if !m.to.IsZero() {
+			update, err := r.table.Step(r.update(m.change))
+			if err != nil {
+				return err
+			}
+			update.Touched = func(n int64) { m.updated = n }
+			steps = append(steps, update)
+		}
+		reread, err := r.table.Step(r.reread(m.change))
 		if err != nil {
 			return err
 		}
-		if !now.Before(c.before) {
-			c.to = time.Time{}
+		reread.Rows = func(rows driver.Rows) error {
+			if !rows.Next() {
+				return nil
+			}
+			return rows.Scan((*string)(&m.is))
 		}
+		steps = append(steps, reread)
 	}
-	var n int64
-	if !c.to.IsZero() {
-		if n, err = r.set(ctx, ex, c.id, c.from, c.to); err != nil {
-			return err
-		}
-	}
-	is, err := r.reread(ctx, ex, c)
-	switch {
-	case err != nil:
+	if err := ex.Batch(ctx, steps); err != nil {
 		return err
-	case n == 0 && is != c.from:
-		return &overtakenError{c.id, is}
-	case is == c.from && !c.to.IsZero() && formatTime(c.to) != string(is): // the instant would be published repeatedly, or never
-		return errors.New("last_at is unchanged after the UPDATE: a trigger, rule or policy suppresses it; allow updates of this table")
+	}
+	for _, m := range moves {
+		switch {
+		case m.updated == 0 && m.is != m.from:
+			return &overtakenError{m.id, m.is}
+		case m.is == m.from && !m.to.IsZero() && formatTime(m.to) != string(m.is): // the instant would be published repeatedly, or never
+			return errors.New("last_at is unchanged after the UPDATE: a trigger, rule or policy suppresses it; allow updates of this table")
+		}
 	}
 	return nil
 }
 
-// reread returns the last time of a change's row, and locks the row unless the change is unlocked.
-func (r *runner) reread(ctx context.Context, ex driver.Execer, c change) (is stamp, err error) {
+// reread returns the query for the last time of a change's row.
+func (r *runner) reread(c change) (string, schema.Args) {
 	q := r.table.DB.Dialect.Quote
 	query := fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.table.Ref(), q("entry"))
 	if !c.unlocked {
 		query = r.table.DB.Dialect.Latest(query)
 	}
-	_, err = r.table.QueryRow(ctx, ex, query, schema.Args{"id": c.id}, (*string)(&is))
-	return is, err
+	return query, schema.Args{"id": c.id}
 }
 
 func (r *runner) set(ctx context.Context, ex driver.Execer, id string, from stamp, to time.Time) (int64, error) {
+	text, args := r.update(change{id: id, from: from, to: to})
+	return r.table.Exec(ctx, ex, text, args)
+}
+
+// update returns the statement that applies a change if its row is as it was read.
+func (r *runner) update(c change) (string, schema.Args) {
 	q := r.table.DB.Dialect.Quote
-	return r.table.Exec(ctx, ex, fmt.Sprintf("UPDATE %s SET %s = :to WHERE %s = :id AND %[2]s = :from", r.table.Ref(), q("last_at"), q("entry")),
-		schema.Args{"id": id, "from": string(from), "to": formatTime(to)})
+	return fmt.Sprintf("UPDATE %s SET %s = :to WHERE %s = :id AND %[2]s = :from", r.table.Ref(), q("last_at"), q("entry")),
+		schema.Args{"id": c.id, "from": string(c.from), "to": formatTime(c.to)}
 }
 
 // writeAfterwards applies the changes that depend on the result of a publish.
