@@ -39,11 +39,13 @@ type startLoad struct {
 	queues      int
 	schedules   int           // of each queue; they run at start
 	delay       time.Duration // of each direction
+	migrate     bool          // settle calls Migrate on its current tables
 }
 
 func startParts() (all []part) {
 	for _, l := range []startLoad{
 		{name: "200", title: "200 queues", queues: 200, delay: networkDelay},
+		{name: "migrate", title: "One queue and `Migrate`, 70 ms from the database", queues: 1, delay: 35 * time.Millisecond, migrate: true},
 		{name: "distant", title: "20 queues, 70 ms from the database", queues: 20, delay: 35 * time.Millisecond},
 		{name: "schedules", title: "300 queues with eight `RunOnStart` schedules each", queues: 300, schedules: 8, delay: networkDelay},
 	} {
@@ -116,6 +118,11 @@ func (l startLoad) startSettle(ctx context.Context, dsn string) (stop func() err
 	}
 	a := app.New(db, app.Config{TablePrefix: "bench_", KeepDead: 30 * 24 * time.Hour, Logger: errorLogger})
 	timedJob.Work(a.Router, func(context.Context, timedArgs, *settle.Delivery) error { return nil })
+	if l.migrate {
+		if err := a.Migrate(ctx); err != nil {
+			return nil, errors.Join(err, db.Close())
+		}
+	}
 	for i := range l.queues {
 		queue := a.Queue(queueName(i), presetWorkers)
 		for n := range l.schedules {

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
@@ -84,19 +85,21 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 	if err = cmp.Or(s.checkBrokerArguments(), err); err != nil {
 		return err
 	}
-	ctl, end, err := s.optionalControl()
+	r := newStatusReport(o)
+	ctl, end, err := s.statusControl(r)
 	if err != nil {
 		return err
 	}
 	defer end()
-	r := newStatusReport(o)
-	if err := s.readControl(ctx, r, ctl); err != nil {
+	defer func() {
+		if r.server != nil {
+			r.server.close()
+		}
+	}()
+	if err := s.readControl(sqlcall.Once(ctx), r, ctl); err != nil {
 		return err
 	}
 	r.fail(s.readServer(ctx, r))
-	if r.server != nil {
-		defer r.server.close()
-	}
 	if errors.As(r.err, new(*usageError)) {
 		return r.err
 	}
@@ -124,6 +127,18 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 		s.note("warning: %v", unread)
 	}
 	return err
+}
+
+// statusControl is like optionalControl. If -url has the control table, it opens r.server, so that both use
+// one connection.
+func (s *shell) statusControl(r *statusReport) (_ *control.Control, end func(), err error) {
+	if s.controlURL != "" || s.namesBroker() {
+		return s.optionalControl()
+	}
+	if r.server, err = s.open(); err != nil {
+		return nil, nil, err
+	}
+	return s.newControl(r.server.(*sqlBackend)), func() {}, nil
 }
 
 // checksNoService reports whether the database's services all have another prefix. A service on a broker

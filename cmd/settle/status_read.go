@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/internal/triage/stored"
@@ -19,11 +20,14 @@ func (s *shell) readServer(ctx context.Context, r *statusReport) error {
 	if s.url == "" {
 		return nil
 	}
-	srv, err := s.open()
-	if err != nil {
-		return err
+	if r.server == nil {
+		opened, err := s.open()
+		if err != nil {
+			return err
+		}
+		r.server = opened
 	}
-	r.server = srv
+	srv := r.server
 	ctx, cancel := context.WithTimeout(ctx, 4*requestTimeout)
 	defer cancel()
 	if t, isDatabase := srv.(*sqlBackend); isDatabase {
@@ -96,7 +100,7 @@ func (r *statusReport) addDepth(name string, q control.Watched, d settle.Depth) 
 }
 
 func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport) error {
-	found, err := s.findTables(ctx, uiTables{}, t, r.skip)
+	found, err := s.findTables(sqlcall.Once(ctx), uiTables{}, t, r.skip)
 	if err != nil {
 		return err
 	}

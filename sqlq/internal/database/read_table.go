@@ -12,6 +12,7 @@ import (
 
 // ReadTable calls read with a slot of the given class, to read a table's layout or to check it. Queues of
 // the table that do so concurrently and for the same purpose share the results of identical queries.
+// A queue first tries whether those suffice, which needs no slot, so read may be called twice.
 func ReadTable(ctx context.Context, db *Database, t *schema.Table, purpose string, class admission.Class, read func(context.Context, driver.DB) error) error {
 	admitted := func(ctx context.Context) error {
 		ctx, leave := Admit(ctx, db, class, t.Name, 0) // taken earlier, it would keep the queues from overlapping
@@ -21,7 +22,16 @@ func ReadTable(ctx context.Context, db *Database, t *schema.Table, purpose strin
 	if db.SessionsVary { // tenants get different results
 		return admitted(ctx)
 	}
-	return db.opening.Do(ctx, [3]string{purpose, t.Schema, t.Name}, admitted)
+	return db.opening.Do(ctx, [3]string{purpose, t.Schema, t.Name}, func(ctx context.Context) error {
+		if class == admission.Start { // its checks take a connection in any case
+			return admitted(ctx)
+		}
+		waiting := Line(db).As(ctx, admission.Call{Class: class, Table: t.Name})
+		if sufficed, err := replay.Only(waiting, func(ctx context.Context) error { return read(ctx, SharedQueries(db)) }); sufficed {
+			return err
+		}
+		return admitted(ctx)
+	})
 }
 
 // SharedQueries returns the pool of db, with queries that take part in [ReadTable].

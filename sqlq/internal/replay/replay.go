@@ -5,6 +5,7 @@ package replay
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -30,6 +31,7 @@ type recording struct {
 type role struct {
 	*recording
 	records bool
+	missed  *bool // nil unless queries must not be sent; see [Only]
 }
 
 type roleKey struct{}
@@ -79,6 +81,30 @@ func (g *Group) leave(key any, r *recording) {
 	}
 }
 
+// errNotRecorded is the result of a query that [Only] does not send.
+var errNotRecorded = errors.New("the query has no shared result")
+
+// Only calls check if ctx reuses the results of another call of Do, and fails each query that has none.
+// It reports whether those results sufficed. If not, the caller must run the check again.
+func Only(ctx context.Context, check func(context.Context) error) (sufficed bool, err error) {
+	r, ok := ctx.Value(roleKey{}).(role)
+	if !ok || r.records {
+		return false, nil
+	}
+	r.missed = new(bool)
+	err = check(context.WithValue(ctx, roleKey{}, r))
+	return !*r.missed, err
+}
+
+// send calls run for a query that has no recorded result.
+func send[T any](r role, run func() (T, error)) (none T, _ error) {
+	if r.missed != nil {
+		*r.missed = true
+		return none, errNotRecorded
+	}
+	return run()
+}
+
 // Value returns the recorded result of a query, or else that of run. The caller must not change it.
 func Value[T any](ctx context.Context, query string, args []any, run func() (T, error)) (T, error) {
 	r, ok := ctx.Value(roleKey{}).(role)
@@ -89,7 +115,7 @@ func Value[T any](ctx context.Context, query string, args []any, run func() (T, 
 	if known, ok := r.results[key].(T); ok {
 		return known, nil
 	}
-	result, err := run()
+	result, err := send(r, run)
 	if err == nil && r.records {
 		r.results[key] = result
 	}

@@ -26,7 +26,7 @@ func Query(ctx context.Context, query string, args []any, run func() (Rows, erro
 	if known, ok := r.results[key].(player); ok {
 		return &known, nil
 	}
-	rows, err := run()
+	rows, err := send(r, run)
 	if err != nil || !r.records {
 		return rows, err
 	}
