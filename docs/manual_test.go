@@ -15,7 +15,7 @@ func TestManual_HasNoHistory(t *testing.T) {
 		files, err := filepath.Glob(pattern)
 		require.NoError(t, err)
 		for _, file := range files {
-			if file != "versions.md" && file != "upgrading.md" {
+			if file != "versions.md" {
 				assert.Empty(t, history.FindAllString(read(t, file), -1), file)
 			}
 		}
