@@ -42,7 +42,7 @@ func main() {
 	var c config
 	flag.StringVar(&c.only, "only", "", "comma-separated parts or sets to run; the default is the headline parts")
 	flag.BoolVar(&c.list, "list", false, "print the parts and their sets")
-	flag.StringVar(&c.match, "match", "", "run only the measurements whose name contains this text")
+	flag.StringVar(&c.match, "match", "", "run only the measurements whose name contains this text; for features, a regular expression for BACKEND/AREA/INTERFACE/NAME")
 	flag.StringVar(&c.alone, "alone", "", "run only this contestant or library, for a profile")
 	flag.IntVar(&c.rounds, "rounds", 5, "number of rounds after the warm-up")
 	flag.DurationVar(&c.duration, "duration", 700*time.Millisecond, "target length of one contestant's round in the headline parts")

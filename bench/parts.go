@@ -18,7 +18,7 @@ var parts = slices.Concat(
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(), bulkListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
-	storedParts(), featuresParts(),
+	storedParts(), []part{featuresPart},
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
@@ -53,6 +53,8 @@ type part struct {
 	// comparisons returns the throughput comparisons. It may be nil.
 	comparisons func() []comparison
 	extras      []extra
+	// matchesRows is true if the extras apply -match to their rows themselves.
+	matchesRows bool
 }
 
 // extra is a measurement other than a throughput comparison.
@@ -131,11 +133,11 @@ func (p part) run(ctx context.Context, progress io.Writer, c config) (section st
 		measured.Comparisons = append(measured.Comparisons, result)
 	}
 	for _, e := range p.extras {
-		if c.alone != "" && !p.hasReplicas() || !strings.Contains(e.name, c.match) {
+		if c.alone != "" && !p.hasReplicas() || !p.matchesRows && !strings.Contains(e.name, c.match) {
 			continue
 		}
 		fmt.Fprintf(w, "### %s: %s\n\n", p.name, e.name)
-		s := &sheet{Writer: w, measurement: e.name, alone: c.alone}
+		s := &sheet{Writer: w, measurement: e.name, alone: c.alone, match: c.match}
 		if err := e.measure(ctx, s, c.scale); err != nil {
 			return "", measured, fmt.Errorf("%s: %w", e.name, err)
 		}

@@ -103,6 +103,7 @@ type sheet struct {
 	io.Writer
 	measurement string
 	alone       string // the value of -alone
+	match       string // the value of -match
 	series      []figures.Series
 }
 

@@ -18,12 +18,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file lists the features that features.go times.
-
-const (
-	viaGo      = "Go"
-	viaCommand = "command"
-)
+// This file lists the features that handle many keys, rows or queues in one call.
 
 var (
 	unique       = keyedAs{}
@@ -34,39 +29,25 @@ var (
 	everyOther   = keyedAs{Unique: debounced.Unique, delay: time.Hour, step: 2}
 )
 
-var sqlFeatures = []feature{
-	{name: "unique messages in an outbox, in a `*sql.Tx`", via: viaGo, size: 500, settle: recordUnique, plain: recordPlainly},
-	{name: "bulk `Unique`", via: viaGo, size: 500, settle: unique.enqueue, plain: insertUnique},
-	{name: "bulk `Unique`, all duplicates", via: viaGo, size: 500, setUp: unique.enqueue, settle: unique.enqueue, plain: insertUnique},
-	{name: "bulk `UniqueWhileWaiting`", via: viaGo, size: 500, settle: whileWaiting.enqueue, plain: insertUnique},
-	{name: "bulk `UniqueFor`", via: viaGo, size: 500, settle: heldForHour.enqueue, plain: insertUnique},
-	{name: "bulk `Debounce`", via: viaGo, size: 500, settle: debounced.enqueue, plain: upsert},
-	{name: "bulk `Debounce`, all waiting", via: viaGo, size: 500, setUp: debounced.enqueue, settle: debounced.enqueue, plain: upsert},
-	{name: "bulk `Debounce`, every other waiting", via: viaGo, size: 500, setUp: everyOther.enqueue, settle: debounced.enqueue, plain: upsert},
-	{name: "`Debounce` of one key, in one call", via: viaGo, size: 400, settle: oneKey.enqueue},
-	{name: "bulk enqueue, 1% rejected", via: viaGo, size: 500, setUp: addConstraint, settle: enqueueRejected},
-	{name: "paging a batch's members", via: viaGo, size: 1000, setUp: fillBatch, settle: pageMembers, plain: pagePlainly},
-	{name: "`settle status`, by queues", via: viaCommand, size: 50, setUp: fillQueues, settle: command("status"), plain: query("SELECT queue, COUNT(*), MIN(retry_after) FROM bench_jobs GROUP BY queue")},
+var bulkFeatures = []feature{
+	{name: "unique messages in an outbox, in a `*sql.Tx`", size: 500, setUp: useOutbox, settle: recordUnique, plain: recordPlainly},
+	{name: "bulk `Unique`", size: 500, settle: unique.enqueue, plain: insertUnique},
+	{name: "bulk `Unique`, all duplicates", size: 500, setUp: unique.enqueue, settle: unique.enqueue, plain: insertUnique},
+	{name: "bulk `UniqueWhileWaiting`", size: 500, settle: whileWaiting.enqueue, plain: insertUnique},
+	{name: "bulk `UniqueFor`", size: 500, settle: heldForHour.enqueue, plain: insertUnique},
+	{name: "bulk `Debounce`", size: 500, settle: debounced.enqueue, plain: upsert},
+	{name: "bulk `Debounce`, all waiting", size: 500, setUp: debounced.enqueue, settle: debounced.enqueue, plain: upsert},
+	{name: "bulk `Debounce`, every other waiting", size: 500, setUp: everyOther.enqueue, settle: debounced.enqueue, plain: upsert},
+	{name: "`Debounce` of one key, in one call", size: 400, settle: oneKey.enqueue},
+	{name: "bulk enqueue, 1% rejected", size: 500, setUp: addConstraint, settle: enqueueRejected},
+	{name: "paging a batch's members", size: 1000, shares: "batch", setUp: fillMembers, settle: pageMembers, plain: pagePlainly},
+	{name: "`settle status`, by queues", via: viaCommand, size: 50, shares: "queues", setUp: fillQueues, settle: command("status"), plain: query("SELECT queue, COUNT(*), MIN(retry_after) FROM bench_jobs GROUP BY queue")},
 }
 
 var memoryFeatures = []feature{
-	{name: "steps under `jobtest`", via: viaGo, size: 100, settle: runSteps},
-	{name: "distinct priorities in `settlemem`", via: viaGo, size: 5000, settle: drainPriorities},
-	{name: "`Debounce` in `settlemem`", via: viaGo, size: 5000, settle: debounceInMemory},
-}
-
-func command(args ...string) task {
-	return func(ctx context.Context, b *featureBench, _ int) error {
-		_, err := b.run(args...)(ctx)
-		return err
-	}
-}
-
-func query(text string) task {
-	return func(ctx context.Context, b *featureBench, _ int) error {
-		_, _, err := b.readPlainly(ctx, text)
-		return err
-	}
+	{name: "steps under `jobtest`", size: 100, settle: testSteps},
+	{name: "distinct priorities in `settlemem`", size: 5000, settle: drainPriorities},
+	{name: "`Debounce` in `settlemem`", size: 5000, settle: debounceInMemory},
 }
 
 // keyedAs describes messages with unique keys.
@@ -108,6 +89,11 @@ func upsert(ctx context.Context, b *featureBench, n int) error {
 	return b.insertPlainly(ctx, n, intoJobs, keyedRow, conflict+", retry_after = "+b.after("3600"))
 }
 
+// useOutbox lets the outbox read its tables' columns.
+func useOutbox(ctx context.Context, b *featureBench, _ int) error {
+	return b.box.Publisher().Publish(ctx, uniqueMessages(keyedAs{prefix: "first"}, 1)...)
+}
+
 func recordUnique(ctx context.Context, b *featureBench, n int) error {
 	return b.inTx(ctx, func(_ *sql.Tx, tx engine.Execer) error { return b.box.Record(ctx, tx, uniqueMessages(unique, n)...) })
 }
@@ -118,6 +104,7 @@ func recordPlainly(ctx context.Context, b *featureBench, n int) error {
 }
 
 func addConstraint(ctx context.Context, b *featureBench, _ int) error {
+	*b.outdated = true
 	if err := b.exec(ctx, "ALTER TABLE bench_jobs ADD CONSTRAINT bench_no_priority CHECK (priority = 0)"); err != nil {
 		return err
 	}
@@ -138,7 +125,7 @@ func enqueueRejected(ctx context.Context, b *featureBench, n int) error {
 	return nil
 }
 
-func fillBatch(ctx context.Context, b *featureBench, n int) (err error) {
+func fillMembers(ctx context.Context, b *featureBench, n int) (err error) {
 	if b.batch, err = b.batches.Create(ctx); err != nil {
 		return err
 	}
@@ -172,7 +159,7 @@ func fillQueues(ctx context.Context, b *featureBench, n int) error {
 	return cmp.Or(b.jobs.Publish(ctx, msgs...), b.refresh(ctx, true))
 }
 
-var stepsJob = job.Define[int]("bench.steps")
+var manyStepsJob = job.Define[int]("bench.many-steps")
 
 // benchT is the part of a test that jobtest uses unless it fails.
 type benchT struct {
@@ -183,15 +170,15 @@ type benchT struct {
 func (t benchT) Context() context.Context { return t.ctx }
 func (benchT) Helper()                    {}
 
-func runSteps(ctx context.Context, _ *featureBench, n int) (err error) {
+func testSteps(ctx context.Context, _ *featureBench, n int) (err error) {
 	var router job.Router
-	stepsJob.Work(&router, func(ctx context.Context, n int, _ *settle.Delivery) error {
+	manyStepsJob.Work(&router, func(ctx context.Context, n int, _ *settle.Delivery) error {
 		for i := 0; i < n && err == nil; i++ {
 			_, err = job.Step(ctx, fmt.Sprint("step ", i), func(context.Context) (int, error) { return i, nil })
 		}
 		return err
 	})
-	jobtest.Run(benchT{ctx: ctx}, &router, stepsJob, n)
+	jobtest.Run(benchT{ctx: ctx}, &router, manyStepsJob, n)
 	return err
 }
 
