@@ -8,6 +8,10 @@ import (
 )
 
 func TestReadme_DescribesEachOutcome(t *testing.T) {
-	texts := map[operation]string{opFinish: "commit past the record", opPostpone: "keep the record in the ledger"}
+	texts := map[operation]string{
+		opFinish:     "commit past the record",
+		opPostpone:   "keep the record in the ledger",
+		opDeadLetter: "publish a copy to the dead-letter topic",
+	}
 	outcometable.Check(t, "..", "kafka/verdict.go", func(v settle.Verdict) string { return texts[operationFor(v, true)] })
 }

@@ -99,7 +99,7 @@ var (
 // ../README.md
 func _() {
 	var charge func(context.Context, []byte) error
-	var ErrRateLimited error
+	var ErrRateLimited, ErrDeclined error
 }
 
 // app.md

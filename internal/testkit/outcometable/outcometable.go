@@ -20,6 +20,7 @@ const firstHeading = "the handler returns"
 // verdicts holds the verdict for the first cell of each row.
 var verdicts = map[string]settle.Verdict{
 	"`Ack()`":              {Action: settle.ActionAck},
+	"`DeadLetter(err)`":    {Action: settle.ActionDeadLetter},
 	"`Drop(err)`":          {Action: settle.ActionDrop},
 	"`Retry(err)`":         {Action: settle.ActionRetry},
 	"`RetryAfter(d, err)`": {Action: settle.ActionRetry, Delay: time.Second},
