@@ -87,7 +87,7 @@ func (t *storeTable) text(value string) any {
 func (t *storeTable) named(names []string, args schema.Args) string {
 	params := make([]string, 1<<bits.Len(uint(len(names)-1)))
 	for i := range params {
-		param := fmt.Sprint("name", i)
+		param := "name" + strconv.Itoa(i)
 		args[param] = t.text(names[min(i, len(names)-1)])
 		params[i] = ":" + param
 	}
@@ -259,11 +259,9 @@ func (t *storeTable) claim(ctx context.Context, tx driver.Execer, c storeClaim, 
 	return t.selectRows(ctx, tx, from, args)
 }
 
-// The most rows of one statement of saveStates. Its cost is quadratic, more so with the drivers of SQLite.
-const (
-	maxSaved          = 128
-	maxSavedOneWriter = 32
-)
+// maxSavedOneWriter is the most rows of one statement of saveStates on SQLite, whose drivers take quadratic
+// time to bind parameters.
+const maxSavedOneWriter = 32
 
 var (
 	jobIDColumns       = columnsNamed("last_job_id key_holder")
@@ -281,7 +279,7 @@ func (t *storeTable) saveStates(ctx context.Context, tx driver.Execer, rows []*s
 		shared.skips.holder = ""
 		groups[shared] = append(groups[shared], r)
 	}
-	size := maxSaved
+	size := maxNamed
 	if t.DB.OneWriter {
 		size = maxSavedOneWriter
 	}
@@ -305,7 +303,9 @@ func (t *storeTable) saveStates(ctx context.Context, tx driver.Execer, rows []*s
 
 // saveShared returns the statement of saveStates for rows that share one.
 func (t *storeTable) saveShared(rows []*storedRow) (string, schema.Args) {
-	args := schema.Args{}
+	slices.SortFunc(rows, func(a, b *storedRow) int { return strings.Compare(a.name, b.name) })
+	padded := 1 << bits.Len(uint(len(rows)-1)) // like the parameters of named
+	args := make(schema.Args, 2*padded)
 	names := make([]string, len(rows))
 	for i, r := range rows {
 		names[i] = r.name
@@ -317,15 +317,29 @@ func (t *storeTable) saveShared(rows []*storedRow) (string, schema.Args) {
 			set.WriteString(", " + t.assign([]storeColumn{c}, rows[0], args))
 			continue
 		}
-		set.WriteString(", " + c.name + " = CASE schedule_name")
-		for i := range 1 << bits.Len(uint(len(rows)-1)) { // the parameters of named
-			n := strconv.Itoa(i)
-			args[c.name+n] = t.value(c, rows[min(i, len(rows)-1)])
-			set.WriteString(" WHEN :name" + n + " THEN :" + c.name + n)
+		for i := range padded {
+			args[c.name+strconv.Itoa(i)] = t.value(c, rows[min(i, len(rows)-1)])
 		}
-		set.WriteString(" END")
+		set.WriteString(", " + c.name + " = ")
+		writeSearch(&set, c.name, 0, padded)
 	}
 	return fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.through("PRIMARY"), &set, t.locked(names, args)), args
+}
+
+// writeSearch writes an expression that finds a row's name among the sorted parameters of named, from first
+// until before end, and selects the parameter with that number after prefix. It is a binary search, because the
+// server would try the branches of one long CASE in turn for each row.
+func writeSearch(sql *strings.Builder, prefix string, first, end int) {
+	if end-first == 1 {
+		sql.WriteString(":" + prefix + strconv.Itoa(first))
+		return
+	}
+	middle := (first + end) / 2
+	sql.WriteString("CASE WHEN schedule_name < :name" + strconv.Itoa(middle) + " THEN ")
+	writeSearch(sql, prefix, first, middle)
+	sql.WriteString(" ELSE ")
+	writeSearch(sql, prefix, middle, end)
+	sql.WriteString(" END")
 }
 
 // storeOutlook is the result of a poll.
