@@ -189,8 +189,7 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim, mode storeMode) 
 		if err != nil || len(rows) == 0 {
 			return err
 		}
-		blockedAt := r.blockedAt.Load()
-		contended := blockedAt != nil && time.Since(*blockedAt) < blockedMemory
+		contended := r.isContended()
 		limits := patience(mode, contended, rows, time.Since(began))
 		r.advance(b, rows, now)
 		b.full = b.full || len(rows) == r.limit
