@@ -63,6 +63,31 @@
 // If a permission on the retry, redrive or dead-letter topic is withdrawn, only the records that need
 // that topic wait. A consumer cannot start or take over the topic's partitions without it.
 //
+// A truncated log discards the ledger from the point of truncation, with a warning, and later records
+// start as first attempts. With kgo.Rack, a replica that lags during a handover can have the same
+// effect. If a ledger exceeds the broker's offset.metadata.max.bytes, settle warns, and a restart can
+// repeat handled records.
+//
+// An unavailable partition delays only the messages that are published to it. However, all partitions
+// share kgo.MaxBufferedRecords and kgo.MaxBufferedBytes, so keep those above what concurrent calls
+// publish. Messages of 900 KiB or more are sent one at a time for each topic.
+//
+// # Checkpoints
+//
+// [Broker.Jobs] writes its checkpoints every 5 s and at a stop. If it has to use the redrive topic, it
+// writes them once a minute, and they last for that topic's retention. The last ones then count as
+// backlog while the group is stopped.
+//
+// # Ranges of delays
+//
+// A retry behind a full ledger is not read until one of the waiting retries finishes. A retry topic
+// therefore has separate partitions for seven ranges of delays: under 15 s, under 1 min, under 4 min,
+// and so on. It needs 21, 28 or a higher multiple of seven partitions for that, and more than its
+// source topic. With ConsumerProtocol, the ranges need a single source topic. After partitions are
+// added, short retries can be late until the older ones have run.
+//
+// Without the DescribeConfigs permission, settle assumes that a topic keeps its records for seven days.
+//
 // # Shared retry topics
 //
 // If two subscriptions of one group share a retry or redrive topic, settle warns, and they take turns

@@ -99,6 +99,27 @@
 // Copies also keep a binary key, such as Java's keyBytes, except from a compressed batch with mixed
 // keys. They lose their sequence ID and their list of replication clusters.
 //
+// # Unreadable and rejected messages
+//
+// The client library cannot read a message that is end-to-end encrypted or corrupt, or an unbatched one
+// with no body and no properties. Such a message stays unacknowledged, and the topic keeps its storage
+// until another client consumes it or pulsar-admin skips it.
+//
+// A message that a topic's policy rejects, or a cancelled chunked publish, can duplicate other
+// unconfirmed messages. Removing part of a producer batch from a dead-letter topic republishes the
+// rest, which needs the produce permission. A lost ack can leave a duplicate dead letter. A redrive
+// cannot detect a TableView on an uncompacted topic, or a topic without subscriptions.
+//
+// # Creating a subscription
+//
+// While no consumer is connected, the broker silently accepts a new subscription type. An enqueuer
+// briefly joins the subscription as Shared, to create it. If its host vanishes just then, a worker of
+// another type fails to start for about a minute, with "consumers of another type".
+//
+// Rarely, a subscription delivers nothing until its topic is unloaded, if another process checked for
+// it during its creation. Reconnecting workers, the command and the web UI make such checks. A deleted
+// dead-letter subscription is recreated within a minute, with a warning.
+//
 // # Reconnects and broker errors
 //
 // The subscription reconnects when a connection breaks, a topic is unloaded, or the partition count

@@ -22,6 +22,15 @@
 //   - cacertfile, certfile and keyfile name PEM files for TLS.
 //   - server_name_indication is the name expected in the server's certificate.
 //
+// The PEM files are read at each dial. With Config.TLS, use GetClientCertificate to renew a
+// certificate. For Config.ManagementURL, the server name does not apply, and a cacertfile is trusted in
+// addition to the system's root certificates.
+//
+// If a publish times out and its node then confirms nothing for 10 s, later publishes move to the next
+// URL. Under a connection limit, a Broker works with two connections, but an unavailable wait queue can
+// then interrupt its consumers. A call of Config.Credentials that is abandoned keeps its goroutine, so
+// give the token client a timeout.
+//
 // # Consuming
 //
 // [Broker.Jobs] returns a source for a new or existing queue. Package app consumes it with retries, a
@@ -123,6 +132,19 @@
 // long queue names can hide arguments. A queue that changes type while the process is disconnected is
 // noticed only after a restart.
 //
+// A queue's own dead-letter exchange may lead back to the queue. A message that returns after its last
+// attempt then moves to Options.DeadLetter, or is parked without one. Without MaxAttempts, an immediate
+// loop slows down to one run in 10 s.
+//
+// On a queue that settle has declared, [Broker.Jobs] relies on the declared delivery limit. If a policy
+// lowers that limit, crashes can dead-letter healthy messages. With a single active consumer or
+// Options.Lane, settle needs Config.ManagementURL to see such a policy.
+//
+// A message-ttl policy deletes the interrupted messages in "<queue>.suspects". In a classic dead-letter
+// queue, transient messages that the server has moved do not survive a restart. After the node of a
+// classic queue restarts, the server can hold its due retries for three minutes or more, and Depth does
+// not count them.
+//
 // # Without a dead-letter queue
 //
 // Without Options.DeadLetter, a dead letter is rejected to the queue's dead-letter exchange. That
@@ -158,6 +180,9 @@
 //     too many.
 //   - A crash between a copy and its ack duplicates the message, and each duplicate has its own count.
 //
+// On a classic queue, every redelivered message is stored in "<queue>.suspects" while it runs, so keep
+// the prefetch small.
+//
 // # Handover of a single active consumer
 //
 // Before 4.3, a message that has no attempt left for the handover, or has been returned before, is
@@ -188,6 +213,9 @@
 // If the copy of a snoozed message is rejected, the message is requeued, and Delivery.Snoozes does
 // not grow. On a quorum queue before 4.3 it stays unacknowledged instead, and the same process
 // handles it again.
+//
+// With [RejectPublishDLX], a full queue also dead-letters each copy that it rejects. A requeue before
+// the consumer timeout ends the delay and forgets the attempts that the process has counted.
 //
 // Headers must fit in one frame (frame_max). A copy adds about 60 bytes, and a dead letter up to
 // 1.3 KiB. Each delay level that it passes adds about 200 bytes. If that does not fit, settle omits its

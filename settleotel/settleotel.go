@@ -13,6 +13,16 @@
 // Set up the SDK before calling Run. A runtime that starts without an SDK is not observed and has
 // no overhead.
 //
+// # Writing queries
+//
+//   - Outcome counters start at 0, except that of snooze.
+//   - settle.job.duration covers only the types that the program declares with job.Define.
+//   - settle.lag samples one message per publish timestamp: per millisecond, or per second on RabbitMQ.
+//   - settle.symptoms omits the severity info. The queue of settle.problems is empty for background
+//     work.
+//   - The first 1,000 publishing destinations have their own series. Message.To is never a label.
+//   - A settlement span starts when the handler returns, so it includes a delay that is held in memory.
+//
 // # Span attributes
 //
 //   - messaging.system.name: rabbitmq, kafka, pulsar, postgres, mysql, sqlite or memory

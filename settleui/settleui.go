@@ -23,6 +23,22 @@
 // Only queue tables can list waiting jobs; for a broker the UI shows counts and dead letters, and
 // for Kafka also partitions with the offsets of their waiting records. See docs/ui.md for limits,
 // replicas and proxy settings.
+//
+// # Limits
+//
+//   - A job's page shows up to 256 KiB of its body, and Download returns all of it. The editor takes
+//     text of up to that size, without a content encoding.
+//   - All jobs omits dead letters that have a table of their own. The tables in Options.Tables must
+//     have different names. If a custom source wraps a queue table, add that table to browse its jobs.
+//   - If a queue does not record when jobs arrive, or counting takes over five seconds, an action takes
+//     at most the first 1,000 jobs.
+//   - A confirmation expires after a day. Without a control table, it takes effect once per process,
+//     except that Run again and the run of a schedule enqueue one job. Run again needs the Unique,
+//     Group and RetryAfter columns for that.
+//   - A process runs one operation at a time on each queue, and one on All jobs. Only that process
+//     shows the progress.
+//   - Unique keys may contain arguments, so they and the Key filter need both [FieldKeys] and
+//     [FieldArguments].
 package settleui
 
 import (

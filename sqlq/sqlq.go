@@ -143,4 +143,32 @@
 // invalid or oversized value, or an exception raised by a trigger. Unknown and generic codes are not
 // permanent. These include MySQL's 1105 (Aurora's zero-downtime patching), 3796 to 3798 (group
 // replication) and PostgreSQL's class XX.
+//
+// The server ends a transaction of settle after 10 s without a statement. That limit is shorter for
+// leases under 30 s, and grows to at most 30 s while the database is slow. A stricter setting of the
+// session stays in effect. On PostgreSQL, the limit is lifted while a statement of more than 64 KB is
+// sent.
+//
+// # Limits of special set-ups
+//
+//   - Superseding a running job needs the RetryAfter column, a text Unique column of at least 50
+//     characters, and the built-in claim. Otherwise the old job continues as with UniqueWhileWaiting.
+//   - Unique.For needs the Group and RetryAfter columns, and a table that does not reroute rows.
+//     Without For, a unique key cannot be combined with Expires under a [RowLock].
+//   - A custom claim that returns more than :limit rows is rolled back. On SQLite, write LIMIT +:limit,
+//     which avoids preparing the statement again. After an outage longer than the lease, a custom claim
+//     may return a row that the same process is still handling.
+//   - In a FIFO queue without Attempt and a text Cause, a row that waits for its retry is reported as
+//     running, and cannot be cancelled or rescheduled.
+//   - In a table that keeps completed rows, use delays of at most 100 years. A row with a longer delay
+//     can be mistaken for one whose ProcessedAt was reset.
+//   - The first call in a caller's transaction needs a second pooled connection to find a table without
+//     a Schema. If none is free, MySQL uses the transaction's database, and PostgreSQL rejects an
+//     ambiguous name.
+//   - On PostgreSQL, each further Unique.Replace of one key in a transaction is slower than the last,
+//     so keep them to a few hundred.
+//   - A search by key scans despite an index if the key has more than 10,000 rows. A search by argument
+//     is slower for a value without ASCII characters, and for bodies over 64 KiB.
+//   - If a PostgreSQL table gains its first trigger or constraint that can reject an ack while RowLock
+//     consumers run, one batch may be handled twice.
 package sqlq

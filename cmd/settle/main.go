@@ -15,6 +15,31 @@
 //	4    a requested message or limit was not found
 //	5    status -check found something that needs attention
 //	130  interrupted
+//
+// # Names
+//
+// Different values for one flag are an error, unless its help says "repeatable". Put -- before an
+// argument that begins with a dash. A leading "mysql:" or "mariadb:" in a URL is always the scheme.
+//
+// The control name jobs/emails implies -table jobs, unless a queue has that very name, and
+// orders/billing implies -subscription billing. For the dead commands, a control name means the queue's
+// dead-letter queue, except on RabbitMQ. On Kafka and Pulsar without a control table, that is
+// orders.dead if this topic exists, and otherwise the app's topic. The queues, jobs and ui commands
+// find a dead-letter table named TABLE_dead by themselves.
+//
+// For pause and resume, a pattern selects among the queues that "settle limits" lists. Write a control
+// name, such as billing_jobs/tenant-*, for the queues of another table. In -tables, a name such as
+// outbox=events gets the -schema but no -table-prefix. A placeholder of publish copies a number as it
+// is written, so 10031 and 10031.0 give different keys.
+//
+// # Fields of -json
+//
+//   - status prints the lists attention, queues and unchecked.
+//   - A dry run reports its count as matched, and a change lists its skipped_groups.
+//   - A job has max_attempts if a worker has reported the limit. A search across queues gives its queue
+//     as from.
+//   - A schedule has last_job, skipped, skip_reason, run_skipped and blocked. The state of its last job
+//     needs the SELECT privilege on the queue table.
 package main
 
 import (

@@ -33,6 +33,9 @@
 // counts as a failed attempt, and is dead-lettered at the attempt limit. The number of a table's row
 // is extended, so that it differs from that of any other row.
 //
+// The extension covers the table and the row's insert time, or without CreatedAt its body, key and
+// type. Such a row has two marks. To have a message handled again, delete the rows of its marks.
+//
 // Ids are kept indefinitely unless Options.Keep is set. To deduplicate in a transaction that you
 // manage yourself, use [Box.MarkIn].
 package inbox

@@ -57,6 +57,34 @@
 // When a session turns out to be read-only, idle connections are closed, so that the pools follow a
 // failover. The pools of [Open] also replace each connection after three minutes.
 //
+// # Wrapped pools
+//
+// An enqueue or a single ack takes five more round trips if the table has a trigger, the account lacks
+// the TRIGGER privilege, or autocommit is off. So does an enqueue with a unique key, a custom ack, and
+// an ack by an ID column that is not the primary key. A driver wrapper adds one round trip to each call
+// outside your transactions. A network that is registered with RegisterDialContext has no KILL QUERY,
+// like a wrapped pool.
+//
+// With [sqlq.RowLock], a handler that ends its transaction frees the row before the attempt is counted.
+// The message can then run a few more times than MaxAttempts.
+//
+// # Open snapshots
+//
+// While a snapshot is open, InnoDB keeps an index entry for every job that finishes. Claims skip those
+// entries, except in three cases:
+//
+//   - A job committed late, lost its lease or got a new priority. Only a scan from the start of the
+//     index finds it, and a busy queue spends at most 5% of its time on such scans.
+//   - The ID column is a MariaDB uuid, or text without a binary collation.
+//   - Jobs of several priorities are arriving on MariaDB.
+//
+// # Sessions, proxies and clusters
+//
+// The statements for unique keys set session variables whose names start with @settle_. MaxScale before
+// 24.02.3 routes a request by its first statement, which does not work with [sqlq.AdvisoryLock]. If
+// processes write to several nodes of a cluster, only [sqlq.Lease] without FIFO is usable, and claims
+// and publishes can fail with error 1213.
+//
 // # Terms in the source code
 //
 // A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys. The line of a

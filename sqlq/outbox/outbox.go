@@ -38,6 +38,9 @@
 // the copies in a queue that has processed one. It does not separate two copies that are in flight
 // together; MarkIn does. Each queue of a fan-out handles the record, and the first mark ends its resends.
 //
+// A queue recognizes a copy by its Delivery.ID, or by the body, key, type and headers of a message
+// without an ID. Setting the record's ProcessedAt column with SQL marks it for all queues.
+//
 // Records with the same key are sent in the order they were recorded, one at a time, across all
 // relays. A record that is resent or dead-lettered does not hold up later ones.
 //

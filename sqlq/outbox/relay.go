@@ -50,6 +50,24 @@ const (
 // A broker's Publisher gets a batch's records without a key in one call, in order, while their destinations are
 // healthy. If one of those has become silent, the other records of that call wait for one PublishTimeout.
 //
+// Other records also wait in these cases, of which [ByQueue] avoids the first three:
+//
+//   - A custom publisher, even one that embeds a broker's, has a silent destination. Use publish
+//     middleware instead of such a wrapper.
+//   - A broker's Publisher has used only one destination, and that is unreachable or partly silent.
+//   - A broker's Publisher has over 64 slow or failing destinations. With over 16 destinations, a slow
+//     one can already reorder the records without a key of the others.
+//   - A key has Batch records for a missing destination. Its later records wait until those are
+//     dead-lettered.
+//   - Over 20,000 records wait behind others of their keys. Records without a key then wait, except on
+//     MySQL and MariaDB.
+//
+// A record waits for Lease after its first failed try, and one Lease longer after each further try.
+// After a long outage of one destination, its backlog can take about a minute to resume. With
+// OnConfirm, a destination that confirms four batches within PublishTimeout gets no duplicates from up
+// to three relays. If the broker rejects several records, the relay may resend a confirmed one, to
+// check that the broker still accepts any.
+//
 // If nothing else is being sent, a destination that never answers looks like a broker outage, and its
 // record is retried indefinitely. A claim counts as a send, so a record that crashes its relay is
 // eventually dead-lettered.

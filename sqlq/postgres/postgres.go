@@ -58,6 +58,17 @@
 // When a session turns out to be read-only, the pools reconnect, so that they follow a failover.
 // The pools of [Open] also leave a server that stops responding, once another host accepts writes.
 //
+// A commit on the pools of Open returns an error if its context ends while it waits for a synchronous
+// standby. A statement whose context ends closes its connection, unless it runs in a handler's
+// transaction.
+//
+// # Proxies and tenants
+//
+// If a proxy ignores cancel requests, a statement that times out occupies its connection for up to 15
+// s. While it balances reads, Pgpool-II 4.7 can hang a session that prepares several statements
+// together. A user that a pool's hook selects with SET SESSION AUTHORIZATION must be able to read and
+// update the queue table.
+//
 // # Terms in the source code
 //
 // A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys. The line of a

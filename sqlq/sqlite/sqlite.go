@@ -47,6 +47,15 @@
 // system. Index builds and the pool of [DB.SQL] use temporary files for large statements. Set the
 // environment variable SQLITE_TMPDIR if the system's temporary directory is not writable.
 //
+// # Foreign keys and statistics
+//
+// A consumer fails to start if an ack would delete a referenced row while foreign keys are not
+// enforced, as in [HandleTx] on a [sqlq.Standard] table. Use [sqlq.Jobs], or wrap a pool with
+// _pragma=foreign_keys(1).
+//
+// If ANALYZE or PRAGMA optimize has seen a nearly empty queue table, a consumer analyzes the table
+// again when it grows. It then briefly creates the view settle_analyzed.
+//
 // # Terms in the source code
 //
 // A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys.
