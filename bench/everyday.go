@@ -37,8 +37,8 @@ type everydayClient struct {
 	consume func(ctx context.Context, queue string, n, workers int, work func(context.Context) error) error
 }
 
-func everydayParts() (all []part) {
-	brokers := []everydayBroker{
+func everydayBrokers() []everydayBroker {
+	return []everydayBroker{
 		{
 			name: "rabbit", title: "RabbitMQ quorum queue", rawName: "amqp091-go", about: aboutRabbit, input: rabbitInput,
 			settle: everydayClient{settleRabbitSink, settleRabbitWorkers}, raw: everydayClient{rawRabbitSink, rawRabbitWorkers},
@@ -52,7 +52,10 @@ func everydayParts() (all []part) {
 			settle: everydayClient{settlePulsarSingleSink, settlePulsarWorkers}, raw: everydayClient{rawPulsarSink, rawPulsarWorkers},
 		},
 	}
-	for _, b := range brokers {
+}
+
+func everydayParts() (all []part) {
+	for _, b := range everydayBrokers() {
 		for _, n := range []int{8, 64} {
 			all = append(all, b.part(fmt.Sprint("publish-", n), fmt.Sprintf("one publish per call, %d goroutines", n),
 				enqueue(b.settle.output, n, 1), enqueue(b.raw.output, n, 1)))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -87,12 +88,19 @@ type featureBackend struct {
 }
 
 func featureBackends() []featureBackend {
-	onTables := []featureArea{{"bulk", bulkFeatures}, {"tools", toolFeatures}}
-	return []featureBackend{
+	onTables := []featureArea{
+		{"enqueue", enqueueFeatures},
+		{"bulk", bulkFeatures},
+		{"consume", consumeFeatures},
+		{"record", recordFeatures},
+		{"services", serviceFeatures},
+		{"tools", toolFeatures},
+	}
+	return append([]featureBackend{
 		{name: "memory", areas: []featureArea{{"bulk", memoryFeatures}}},
 		tableBackend(postgresDatabase, onTables),
 		tableBackend(mysqlDatabase, onTables),
-	}
+	}, brokerBackends()...)
 }
 
 var featuresPart = part{name: "features", set: "features", matchesRows: true, extras: []extra{{"every feature at two sizes", measureFeatures}}}
@@ -182,7 +190,7 @@ func (be featureBackend) selected(match *regexp.Regexp, scale int) (rows []*feat
 		for _, f := range area.rows {
 			f.via, f.size = cmp.Or(f.via, viaGo), max(1, f.size/scale)
 			if f.via == viaCommand && f.plain != nil {
-				f.plain = inOrder(command("help"), f.plain)
+				f.plain = withProcess(f.plain)
 			}
 			if r := (&featureResult{feature: f, backend: be.name, area: area.name}); match.MatchString(r.label()) {
 				rows = append(rows, r)
@@ -190,6 +198,14 @@ func (be featureBackend) selected(match *regexp.Regexp, scale int) (rows []*feat
 		}
 	}
 	return rows
+}
+
+// withProcess adds the start of a process to a task, and times all of it.
+func withProcess(t task) task {
+	return func(ctx context.Context, b *featureBench, n int) error {
+		startClock(ctx)()
+		return cmp.Or(exec.CommandContext(ctx, b.command, "help").Run(), t(ctx, b, n))
+	}
 }
 
 // measure fills in the rows. A row that fails keeps its error, and the others continue.

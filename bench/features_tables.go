@@ -12,7 +12,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -35,6 +34,8 @@ var featureTables = []string{
 type featureBench struct {
 	largeService // runs the command, and requests the pages of service
 	cleanUps     []func()
+
+	broker *featureBroker
 
 	db       featureDB
 	service  *app.App[app.Queue] // has the table prefix bench_ and no queues, and is not running
@@ -63,8 +64,6 @@ type txHandler = func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome
 
 func (db featureDB) Queue(t sqlq.Table) app.Queue { return db.queue(t).(app.Queue) }
 
-var _ job.DB[*sql.Tx] = featureDB{}
-
 func openFeatureDB(d database) (featureDB, error) {
 	if d.name == postgresDatabase.name {
 		db, err := postgres.Open(os.Getenv(d.variable), postgres.Options{MaxConns: postgresConns})
@@ -84,16 +83,20 @@ func openFeatureDB(d database) (featureDB, error) {
 	}, db.Close}, nil
 }
 
-// tableBackend creates the tables once, and gives each set-up new pools and empty tables.
+// tableBackend gives each set-up empty tables. It keeps the tables and the pools until they are outdated, so
+// that no row pays for connections or for the first read of the catalog.
 func tableBackend(d database, areas []featureArea) featureBackend {
 	outdated := true
+	var pools featurePools
 	drop := "DROP TABLE IF EXISTS " + strings.Join(featureTables, ", ")
 	open := func(ctx context.Context, b *featureBench, _ int) error {
 		b.outdated = &outdated
-		if err := b.connect(d); err != nil {
-			return err
+		if outdated {
+			if err := pools.reopen(d); err != nil {
+				return err
+			}
 		}
-		if !outdated {
+		if b.assemble(d, pools); !outdated {
 			return b.empty(ctx)
 		}
 		err := cmp.Or(b.exec(ctx, drop), b.exec(ctx, "CREATE TABLE bench_orders (id VARCHAR(100) PRIMARY KEY)"),
@@ -102,34 +105,49 @@ func tableBackend(d database, areas []featureArea) featureBackend {
 		return cmp.Or(err, b.empty(ctx))
 	}
 	end := func() {
-		db, err := d.open()
-		if err == nil {
-			defer db.Close()
-			_, err = db.Exec(drop)
+		if pools.plain != nil {
+			if _, err := pools.plain.Exec(drop); err != nil {
+				log.Printf("%s: dropping the tables: %v", d.name, err)
+			}
 		}
-		if err != nil {
-			log.Printf("%s: dropping the tables: %v", d.name, err)
-		}
+		pools.close()
 	}
 	return featureBackend{name: d.name, about: d.about, open: open, end: end, areas: areas}
 }
 
-func (b *featureBench) connect(d database) error {
-	plain, err := d.open()
-	if err != nil {
+// featurePools are the pools of plain SQL and of settle.
+type featurePools struct {
+	plain *sql.DB
+	db    featureDB
+}
+
+func (p *featurePools) reopen(d database) (err error) {
+	p.close()
+	if p.plain, err = d.open(); err != nil {
 		return err
 	}
-	plain.SetMaxIdleConns(postgresConns)
-	b.cleanUps = append(b.cleanUps, func() { plain.Close() })
-	if b.db, err = openFeatureDB(d); err != nil {
-		return err
+	p.plain.SetMaxIdleConns(postgresConns)
+	p.db, err = openFeatureDB(d)
+	return err
+}
+
+func (p *featurePools) close() {
+	if p.plain != nil {
+		p.plain.Close()
 	}
-	b.cleanUps = append(b.cleanUps, func() { _ = b.db.close() })
+	if p.db.close != nil {
+		_ = p.db.close()
+	}
+	*p = featurePools{}
+}
+
+func (b *featureBench) assemble(d database, pools featurePools) {
+	b.db = pools.db
 	d.analyze = []string{"ANALYZE TABLE bench_jobs"}
 	if d.name == postgresDatabase.name {
 		d.analyze = []string{"VACUUM ANALYZE bench_jobs"} // a checkpoint would take longer than most rows
 	}
-	b.queueTable = &queueTable{database: d, queue: b.db.queue(jobsTable()), another: b.db.queue, sql: plain}
+	b.queueTable = &queueTable{database: d, queue: b.db.queue(jobsTable()), another: b.db.queue, sql: pools.plain}
 	b.service = app.New(b.db, app.Config{TablePrefix: "bench_", Logger: errorLogger})
 	b.app = b.service.Base
 	b.jobs = engine.NewQueue(b.db.Database(), jobsTable())
@@ -137,12 +155,14 @@ func (b *featureBench) connect(d database) error {
 	b.box = outbox.New(b.db, outbox.Standard("bench_outbox"), outbox.Options{Logger: errorLogger})
 	b.inbox = inbox.New(b.db, inbox.Options{Consumer: "bench", Table: "bench_inbox", Logger: errorLogger})
 	b.store = b.service.ScheduleStore(b.db.Queue(jobsTable()))
-	return nil
 }
 
-// empty removes all rows, and lets the queue read its table's columns.
+// empty removes all rows, discards the cached counts, and lets the queue read its table's columns.
 func (b *featureBench) empty(ctx context.Context) error {
 	if err := b.jobs.Publish(ctx, uniqueMessages(unique, 1)...); err != nil {
+		return err
+	}
+	if _, err := b.jobs.ChangeJobs(ctx, nil, sqlq.JobChange{Action: sqlq.JobCancel}); err != nil {
 		return err
 	}
 	for _, name := range featureTables {
@@ -176,7 +196,7 @@ func query(text string) task {
 // statement returns a task that runs a statement. In its text, {now} stands for the current time.
 func statement(text string) task {
 	return func(ctx context.Context, b *featureBench, _ int) error {
-		return b.exec(ctx, strings.ReplaceAll(text, "{now}", b.now))
+		return b.exec(ctx, b.expand(text))
 	}
 }
 
