@@ -77,6 +77,14 @@ func KeepDead(age time.Duration) Option {
 // Jobs without the field count as one tenant. Priorities, shared limits and the order within a tenant keep
 // their effect. FairBy applies to the queues of the app's table; for any other source, Run fails with a
 // [*settle.ConfigError].
+//
+// Each process reads the backlog when one first appears, which takes some seconds per million jobs. It
+// tracks the oldest two million waiting jobs, or those of the first 10,000 tenants, in up to 100 MB per
+// priority. Later jobs wait until they are among those.
+//
+// Among many backlogs, the oldest can get a quarter of all starts. A new job of a higher priority may wait
+// for up to three more jobs per worker. A job whose transaction commits more than 5 s after the enqueue
+// waits for a full sweep of the backlog, which can take 20 s for 200,000 jobs.
 func FairBy(by control.By) Option {
 	return func(c *choices) { c.fair = &by }
 }

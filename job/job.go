@@ -31,9 +31,8 @@
 //
 // # Attempts, timeouts and duplicates
 //
-// Set the attempt limit for the queue, in [settle.Options], and use [MaxAttempts] only to lower it for one
-// type, or [AttemptLimit] for one job. Likewise, use [Timeout] for a type and [TimeLimit] for one job;
-// these can also exceed the queue's timeout, except in a [TxRouter].
+// A queue's attempt limit and timeout are in [settle.Options]. [MaxAttempts] and [Timeout] replace them for
+// one type, and [AttemptLimit] and [TimeLimit] for one job.
 //
 // To skip duplicates, use [Unique]. Use [UniqueWhileWaiting] if a change during a run needs another run,
 // [UniqueFor] or [UniquePer] for one job per period, and [Debounce] to run once after a burst.

@@ -81,6 +81,9 @@ func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.
 // is the same each time that the function runs for this job, also after a redrive or a restore of the
 // database, and differs for every other step and job. It has 32 hexadecimal digits.
 //
+// The key does not include the table's schema. If one SQL statement enqueues equal jobs in several schemas,
+// put the tenant into their arguments, or those with equal ids share their keys.
+//
 // IdempotencyKey panics outside a step's function, because an empty key would silently turn off the
 // deduplication that the caller relies on.
 func IdempotencyKey(ctx context.Context) string {

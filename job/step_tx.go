@@ -28,6 +28,7 @@ type DB[Tx any] interface {
 //
 // The connection is acquired with ctx, from which a pool's hook may select a tenant. On PostgreSQL, the
 // hook may set a role, and fn may run SET LOCAL ROLE. The result is stored as the queue's own role.
+// On MySQL and MariaDB, the tenant needs the SELECT and UPDATE privileges on the queue table.
 func StepTx[Tx, R any](ctx context.Context, db DB[Tx], name string, fn func(ctx context.Context, tx Tx) (R, error)) (R, error) {
 	var zero R
 	return iterate(ctx, name, steplog.Step, zero, runInTx(db), func(ctx context.Context, tx any, _ R) (R, bool, error) {

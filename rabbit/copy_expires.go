@@ -18,6 +18,9 @@ import (
 // the head of a queue. A header gives consumers the same deadline, for prefetched messages and for
 // copies. Delayed copies cannot use the property, because a wait queue would treat it as the end of
 // the delay.
+//
+// The expiry applies in the queue that a message was published to, also when it returns there through a
+// retry topology. It does not apply in a dead-letter queue, or behind a custom delay queue.
 
 // expiredHeader marks a dead letter that settle published for an expired message.
 const expiredHeader = "x-settle-expired"

@@ -18,7 +18,8 @@ import (
 //
 // A running consumer keeps an expires policy from deleting its wait queues, by polling them every
 // 0.5 s on 4.3, 30 s on 4.0 to 4.2, and 5 s on 3.x. A poll subscribes briefly, so it needs the read
-// permission. Before 4.3 a poll can double a message's wait.
+// permission. Before 4.3 a poll can double a message's wait. In a cluster, a wait queue that loses its
+// leader can disconnect the other workers once.
 //
 // To declare "<queue>.retry" yourself, create a quorum queue with x-overflow: reject-publish,
 // x-dead-letter-exchange: "", x-dead-letter-routing-key: "<queue>", x-dead-letter-strategy:

@@ -30,7 +30,8 @@ func (b *Batch) Table() sqlq.Table { return b.bs.jobs.Table() }
 // Publish adds messages to the batch in one transaction, as a queue's Publish does. A message that
 // is skipped as a duplicate, or that replaces a waiting job, does not become a member.
 // If a message supersedes a running member of another batch and that member fails, the other batch
-// counts it as Dropped.
+// counts it as Dropped. Debouncing never moves a job to another batch. Do not publish members directly
+// to a dead-letter queue.
 //
 // A batch accepts members until it finishes, also after Close, so a running member can add more.
 // Otherwise Publish returns [ErrFinished], [ErrCancelled] or [ErrNotFound], marked with
@@ -50,6 +51,10 @@ func (b *Batch) Enqueue(ctx context.Context, msgs ...settle.Message) (receipts [
 // In returns a publisher that adds members in the caller's transaction, such as postgres.Tx(tx). It
 // also implements [sqlq.Enqueuer]. Once it has added a member, the batch cannot finish until the
 // transaction ends. Its errors are those of [Batch.Publish] and [engine.Queue.PublishIn].
+//
+// Transactions that add members do not wait for each other, and neither Close nor Cancel waits for them.
+// On PostgreSQL at REPEATABLE READ, adding to a batch that finished after the snapshot fails with a
+// serialization error, and the retry returns [ErrFinished].
 func (b *Batch) In(tx engine.Execer) settle.Publisher { return txPublisher{b, tx} }
 
 type txPublisher struct {

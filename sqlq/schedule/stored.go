@@ -30,7 +30,8 @@ type Stored struct {
 	Start, End time.Time
 	// Spread moves every instant later by one offset, which is less than Spread and follows from Name. Set it
 	// to the interval to even out many schedules. Start and End apply before the offset. Next and [InstantOf]
-	// include it.
+	// include it. The offset is the same in every process and release. A new Spread moves the pending run,
+	// and neither repeats nor skips it.
 	Spread time.Duration
 	// Queue is the job's queue in the store's table, or its destination in the outbox. The default is the
 	// job's own destination, or else the queue of Store.To. Get returns Queue as it was put.
