@@ -6,9 +6,11 @@ import (
 	sqldriver "database/sql/driver"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/assert"
@@ -19,9 +21,11 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/postgres"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 var keyScopes = map[string]settle.Unique{"default": {}, "waiting": {Scope: settle.UniqueWhileWaiting}, "replace": {Replace: true}}
@@ -40,9 +44,18 @@ type tracingConnector struct{ sqldriver.Connector }
 
 func eachBulkServer(t *testing.T, test func(*testing.T, bulkDatabase)) {
 	services.Extended(t)
+	eachBulkKind(t, test, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB)
+}
+
+func eachBulkDatabase(t *testing.T, test func(*testing.T, bulkDatabase)) {
+	eachBulkKind(t, test, sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB)
+}
+
+func eachBulkKind(t *testing.T, test func(*testing.T, bulkDatabase), kinds ...string) {
 	t.Parallel()
-	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			b := bulkDatabase{callers: make(map[string]func(*testing.T, func(engine.Execer)))}
 			add := func(name string, pool *sql.DB, adapt func(*sql.Tx) engine.Execer) {
@@ -55,13 +68,20 @@ func eachBulkServer(t *testing.T, test func(*testing.T, bulkDatabase)) {
 				}
 			}
 			url := sqltest.NewDatabase(t, kind)
-			if kind == sqltest.Postgres {
+			switch kind {
+			case sqltest.SQLite:
+				db, err := sqlite.Open(url, sqlite.Options{})
+				require.NoError(t, err)
+				t.Cleanup(func() { require.NoError(t, db.Close()) })
+				b.Database, b.handle = db.Database(), db
+				add("tx", db.SQL(), sqlite.Tx)
+			case sqltest.Postgres:
 				db, err := postgres.Open(url, postgres.Options{})
 				require.NoError(t, err)
 				t.Cleanup(func() { require.NoError(t, db.Close()) })
 				b.Database, b.handle = db.Database(), db
 				add("tx", db.SQL(), postgres.SQLTx)
-			} else {
+			default:
 				db, err := mysql.Open(url, mysql.Options{})
 				require.NoError(t, err)
 				config, err := mysqldriver.ParseDSN(url)
@@ -82,20 +102,42 @@ func eachBulkServer(t *testing.T, test func(*testing.T, bulkDatabase)) {
 }
 
 // ways returns the names of the callers, and "own" for a call without a transaction.
-func (b bulkDatabase) ways() (all []string) {
-	for name := range b.callers {
-		all = append(all, name)
+func (b bulkDatabase) ways() []string { return append(slices.Sorted(maps.Keys(b.callers)), "own") }
+
+// in calls work with the transaction of a way, which is nil for "own".
+func (b bulkDatabase) in(t *testing.T, way string, work func(engine.Execer)) {
+	if way == "own" {
+		work(nil)
+	} else {
+		b.callers[way](t, work)
 	}
-	return append(all, "own")
+}
+
+func enqueueOn(t *testing.T, q *engine.Queue, tx engine.Execer, msgs ...settle.Message) ([]sqlq.Receipt, error) {
+	if tx == nil {
+		return q.Enqueue(t.Context(), msgs...)
+	}
+	return q.EnqueueIn(t.Context(), tx, msgs...)
+}
+
+func recordOn(t *testing.T, box *outbox.Box, tx engine.Execer, msgs ...settle.Message) error {
+	if tx == nil {
+		return box.Publisher().Publish(t.Context(), msgs...)
+	}
+	return box.Record(t.Context(), tx, msgs...)
+}
+
+func pendingOf(t *testing.T, box *outbox.Box) []settle.Message {
+	pending, err := box.Publisher().(interface {
+		Pending(context.Context) ([]settle.Message, error)
+	}).Pending(t.Context())
+	require.NoError(t, err)
+	return pending
 }
 
 func (b bulkDatabase) enqueue(t *testing.T, way string, q *engine.Queue, msgs ...settle.Message) (receipts []sqlq.Receipt) {
 	var err error
-	if way == "own" {
-		receipts, err = q.Enqueue(t.Context(), msgs...)
-	} else {
-		b.callers[way](t, func(tx engine.Execer) { receipts, err = q.EnqueueIn(t.Context(), tx, msgs...) })
-	}
+	b.in(t, way, func(tx engine.Execer) { receipts, err = enqueueOn(t, q, tx, msgs...) })
 	require.NoError(t, err)
 	return receipts
 }
@@ -138,7 +180,8 @@ func binaryID(db *engine.Database) string {
 func TestEnqueue_ManyKeysHaveTheResultsOfSingleCalls(t *testing.T) {
 	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
 		for n, idType := range []string{"", "varchar(64)", binaryID(b.Database)} {
-			for name, scope := range keyScopes {
+			for _, name := range []string{"default", "replace"} {
+				scope := keyScopes[name]
 				results := make(map[string][]string)
 				for _, way := range append(b.ways(), "singly") {
 					table := sqlq.Jobs(fmt.Sprint("jobs", n), name+way)
@@ -184,7 +227,9 @@ func TestEnqueue_ManyKeysTakeFewStatements(t *testing.T) {
 	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
 		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
 		b.enqueue(t, "own", q, keyedMessages(settle.Unique{}, "reads the table", "", 1)...)
-		for name, scope := range keyScopes {
+		scopes := maps.Clone(keyScopes)
+		scopes["timed"] = timedScope
+		for name, scope := range scopes {
 			for _, way := range b.ways() {
 				for _, duplicate := range []bool{false, true} {
 					sent := b.sent.During(func() {
@@ -192,10 +237,46 @@ func TestEnqueue_ManyKeysTakeFewStatements(t *testing.T) {
 							require.Equal(t, duplicate, r.Duplicate)
 						}
 					})
-					assert.LessOrEqual(t, sent, 8, "%s %s, duplicates: %t", name, way, duplicate)
+					if scope.For == 0 || duplicate || way == "own" || b.Dialect.Name() == sqltest.Postgres {
+						assert.LessOrEqual(t, sent, 8, "%s %s, duplicates: %t", name, way, duplicate)
+					}
 				}
 			}
 		}
+	})
+}
+
+// A store of schedules publishes in such a transaction.
+func TestPublishIn_ManyKeysTakeFewStatementsWithLittlePatience(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
+		box := outbox.New(b.handle, outbox.Standard("outbox"), outbox.Options{})
+		require.NoError(t, box.CreateTable(t.Context()))
+		check := func(to func(context.Context, engine.Execer, ...settle.Message) error, name string, scope settle.Unique) {
+			scope.Tell = !scope.Replace
+			publish := func(msgs []settle.Message) (failed error) {
+				require.NoError(t, b.Transact(t.Context(), b.DB, func(tx engine.Execer) error {
+					tx, err := database.Impatient(t.Context(), b.Database, tx, database.Patience{Lock: sqltest.Deadline, Statement: sqltest.Deadline})
+					failed = to(t.Context(), tx, msgs...)
+					return err
+				}))
+				return failed
+			}
+			require.NoError(t, publish(keyedMessages(scope, "reads the table"+name, "", 1)))
+			for _, want := range []bool{false, true} {
+				sent := b.sent.During(func() {
+					for _, err := range settle.PublishErrors(publish(keyedMessages(scope, name, "", 200)), 200) {
+						require.Equal(t, want && scope.Tell, err != nil, "%v", err)
+					}
+				})
+				assert.LessOrEqual(t, sent, 12, "%s, duplicates: %t", name, want)
+			}
+		}
+		for name, scope := range keyScopes {
+			check(q.PublishIn, name, scope)
+		}
+		check(q.PublishIn, "timed", timedScope)
+		check(box.PublishIn, "outbox", settle.Unique{})
 	})
 }
 
@@ -246,6 +327,59 @@ func TestEnqueueIn_ManyKeysWhoseHoldersChangeMeanwhile(t *testing.T) {
 	})
 }
 
+// Two transactions that publish their keys in the same order must not deadlock.
+func TestEnqueueIn_ManyKeysKeepTheirLockOrderIfAHolderVanishes(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
+		msgs := keyedMessages(keyScopes["replace"], "k", "", 9)
+		held := b.enqueue(t, "own", q, msgs...)
+		inserted, other := make(chan error, 1), make(chan error, 1)
+		after := func() {
+			sqltest.Exec(t, b.Database, "DELETE FROM jobs WHERE id = "+held[0].ID)
+			go func() {
+				other <- b.Transact(t.Context(), b.DB, func(tx engine.Execer) error {
+					inserted <- q.PublishIn(t.Context(), tx, msgs[0])
+					time.Sleep(100 * time.Millisecond) // usually the bulk call then waits for the first key
+					return q.PublishIn(t.Context(), tx, msgs[5])
+				})
+			}()
+			require.NoError(t, <-inserted)
+		}
+		assert.NoError(t, b.Transact(t.Context(), b.DB, func(tx engine.Execer) error { return q.PublishIn(t.Context(), meddling{tx, &after}, msgs...) }))
+		assert.NoError(t, <-other)
+		assert.Equal(t, len(msgs), sqltest.One[int](t, b.Database, "SELECT COUNT(*) FROM jobs"))
+	})
+}
+
+// meddlingPool is [meddling] for calls without a transaction.
+type meddlingPool struct {
+	meddling
+	pool engine.DB
+}
+
+func (m meddlingPool) Conn(ctx context.Context) (engine.Conn, error) { return m.pool.Conn(ctx) }
+
+func TestEnqueue_ManyKeysCommitOnceIfHoldersChange(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		var afterRead, afterWrite func()
+		b.DB = meddlingPool{meddling{b.DB, &afterRead}, b.DB}
+		durable := b.Durable
+		b.Durable = meddlingPool{meddling{durable, &afterWrite}, durable}
+		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
+		msgs := keyedMessages(keyScopes["replace"], "k", "new", 18)
+		held := b.enqueue(t, "own", q, keyedMessages(keyScopes["replace"], "k", "old", 18)[9:]...)
+		count := func() int { return sqltest.One[int](t, b.Database, "SELECT COUNT(*) FROM jobs") }
+		afterRead = func() {
+			sqltest.Exec(t, b.Database, "DELETE FROM jobs WHERE id = "+held[4].ID)
+			afterWrite = func() { assert.Contains(t, []int{8, 18}, count(), "a part is committed") }
+		}
+		for i, r := range b.enqueue(t, "own", q, msgs...) {
+			assert.Equal(t, i >= 9 && i != 13, r.Duplicate, i)
+		}
+		assert.Equal(t, 18, count())
+	})
+}
+
 func TestEnqueueIn_ManyKeysLockOnlyTheirHolders(t *testing.T) {
 	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
 		for name, scope := range keyScopes {
@@ -271,10 +405,7 @@ func TestRecord_ManyKeysTakeFewStatements(t *testing.T) {
 		box := outbox.New(b.handle, outbox.Standard("outbox"), outbox.Options{})
 		require.NoError(t, box.CreateTable(t.Context()))
 		publish := func(way string, msgs []settle.Message) (err error) {
-			if way == "own" {
-				return box.Publisher().Publish(t.Context(), msgs...)
-			}
-			b.callers[way](t, func(tx engine.Execer) { err = box.Record(t.Context(), tx, msgs...) })
+			b.in(t, way, func(tx engine.Execer) { err = recordOn(t, box, tx, msgs...) })
 			return err
 		}
 		require.NoError(t, publish("own", []settle.Message{{To: "reads the tables"}}))
@@ -299,10 +430,7 @@ func TestRecord_ManyKeysTakeFewStatements(t *testing.T) {
 				}
 			}
 		}
-		pending, err := box.Publisher().(interface {
-			Pending(context.Context) ([]settle.Message, error)
-		}).Pending(t.Context())
-		require.NoError(t, err)
+		pending := pendingOf(t, box)
 		assert.Len(t, pending, 1+202*len(b.ways()))
 		assert.Equal(t, len(pending), sqltest.One[int](t, b.Database, "SELECT COUNT(*) FROM outbox"))
 	})

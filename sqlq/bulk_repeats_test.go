@@ -14,10 +14,9 @@ import (
 )
 
 func TestEnqueue_RepeatsOfAKeyTakeNoStatements(t *testing.T) {
-	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		q := sqltest.Create(t, db, sqlq.Jobs("jobs", "main"))
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
 		require.NoError(t, q.Publish(t.Context(), keyedMessages(settle.Unique{}, "reads the table", "", 1)...))
-		sent := sqltest.CountStatements(db)
 		for name, scope := range keyScopes {
 			var msgs []settle.Message
 			for i := range 300 {
@@ -25,7 +24,7 @@ func TestEnqueue_RepeatsOfAKeyTakeNoStatements(t *testing.T) {
 			}
 			var receipts []sqlq.Receipt
 			var err error
-			assert.LessOrEqual(t, sent.During(func() { receipts, err = q.Enqueue(t.Context(), msgs...) }), 8, name)
+			assert.LessOrEqual(t, b.sent.During(func() { receipts, err = q.Enqueue(t.Context(), msgs...) }), 8, name)
 			require.NoError(t, err)
 			for i, r := range receipts {
 				require.Equal(t, sqlq.Receipt{ID: receipts[0].ID, Duplicate: i > 0}, r, name)
@@ -43,6 +42,7 @@ func TestEnqueue_RepeatTakesThePlaceOfARejectedMessage(t *testing.T) {
 			t.Skip("the trigger does not see a replacement")
 		}
 		q := sqltest.Create(t, db, sqlq.Jobs("jobs", "main"))
+		require.NoError(t, q.Publish(t.Context(), keyedMessages(settle.Unique{}, "reads the table", "", 1)...))
 		rejectBodies(t, db)
 		for want, bodies := range map[string][]string{"first": {"bad", "first", "b", "c"}, "last": {"a", "b", "last", "bad"}} {
 			var msgs []settle.Message

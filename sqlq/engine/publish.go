@@ -63,17 +63,22 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 		for i := 0; batch != nil && i < len(rows); i++ {
 			rows[i].Batch = batch.ID
 		}
-		var duplicates []outgoing
-		var err error
-		if database.IsImpatient(tx) {
-			if q.failUncommitted(ctx, tx, in.layout, rows) {
-				return nil
-			}
-		} else if rows, duplicates, err = q.findHolders(ctx, tx, true, in, rows); err == nil {
+		tx := database.ForRows(tx, len(rows))
+		impatient := database.IsImpatient(tx)
+		if impatient && q.failUncommitted(ctx, tx, in, rows) {
+			return nil
+		}
+		for i := range rows {
+			rows[i].probes = impatient && rows[i].Unique != nil
+		}
+		rows, duplicates, err := q.findHolders(ctx, tx, !impatient, in, rows)
+		if err == nil && !impatient {
 			err = in.peek(ctx, tx, rows)
 		}
 		if err != nil {
-			q.forget()
+			if !database.Blocked(q.db, err) {
+				q.forget()
+			}
 			return fmt.Errorf("%s: publishing: %w", q.name, database.TxAborted(err))
 		}
 		var besides []Step

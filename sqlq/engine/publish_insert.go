@@ -36,14 +36,17 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			return q.insertShared(ctx, in, todo, func() error {
 				ctx := database.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name})
 				return database.InsertOn(ctx, q.db, q.poolFor(in, keyed), keyed, func() (steps []Step) {
-					for i := 0; of != nil && i < len(todo); i++ { // a repetition, after which the holders are unknown
-						todo[i].looked = false
+					if of != nil { // a repetition
+						forgetHolders(todo)
 					}
 					steps, of, sets = in.insertions(q.db.Durable, todo)
 					return steps
 				})
 			})
 		})
+		if err != nil && sets && ctx.Err() == nil && database.Classify(q.db, err).Undone() && forgetHolders(todo) {
+			continue
+		}
 		bad, _ := errors.AsType[*driver.StepError](err)
 		noRow := bad == nil || bad.Index >= len(of) // the error names no row, as when the commit fails
 		if !noRow && !sifted && len(todo) > siftRows && !driver.IsUnsure(err) && q.db.Refuses(err) {
@@ -186,7 +189,7 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		steps = o.countWritten(in, steps, -1)
 		switch {
 		case n > 1:
-			steps = in.setSteps(steps, rows[i:i+n], replies)
+			steps = in.setSteps(steps, rows[i:i+n], ex)
 			sets = true
 		case o.Unique != nil && o.Unique.Waiting:
 			steps = o.whileWaiting(in, steps)
@@ -195,7 +198,7 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		case o.Unique != nil:
 			steps = o.keyed(in, steps)
 		case o.receipt != nil && o.ID == nil:
-			steps = in.setSteps(steps, rows[i:i+1], replies)
+			steps = in.setSteps(steps, rows[i:i+1], ex)
 		default:
 			st := in.plain[index(o.ID != nil)][index(o.Expires != nil)]
 			steps = append(steps, o.noted(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, in.lacks))
@@ -237,14 +240,17 @@ func (q *Queue) eachQueue(rows []outgoing, wake func(l schema.QueueKey, after ti
 // insertWithin inserts rows in the caller's transaction and returns those that were inserted.
 // Rejected rows get their own errors. The steps in besides run with the inserts.
 func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows []outgoing, besides []Step) (there []outgoing, err error) {
-	insert := func(from, to int) error {
+	var insert func(from, to int) error
+	insert = func(from, to int) error {
 		if err != nil {
 			return err
 		}
-		steps, _, _ := in.insertions(tx, rows[from:to])
+		steps, _, sets := in.insertions(tx, rows[from:to])
 		failed := q.db.Within(ctx, tx, append(steps, besides...), in.fragility, slices.ContainsFunc(rows[from:to], in.risky))
 		if failed != nil && !q.db.Refuses(failed) {
 			err = failed // stop trying
+		} else if failed != nil && sets && forgetHolders(rows[from:to]) {
+			return insert(from, to)
 		}
 		return failed
 	}

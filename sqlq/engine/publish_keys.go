@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,62 +14,112 @@ import (
 // share an insert, and so do those whose holders wait. The sets keep the order of the messages, and so of their locks.
 
 // needsHolder reports whether a row with a key can be part of a set only after [Queue.findHolders].
-func (in *inserts) needsHolder(o *outgoing) bool { return o.Unique.Waiting || in.rules.KeyIndex != "" }
+func (in *inserts) needsHolder(o *outgoing) bool { return o.locksHolder() || in.rules.KeyIndex != "" }
 
-// storedKeys returns the key that each row stores. It is zero for a row without a key or with a hold.
+// locksHolder reports whether a duplicate takes an exclusive lock on the row that has its key.
+func (o *outgoing) locksHolder() bool { return o.Unique.Waiting || o.Unique.HoldFor > 0 }
+
+// The kinds of unique key.
+const (
+	plainKey = iota
+	waitingKey
+	replacingKey
+	timedKey
+)
+
+func (o *outgoing) keyKind() int {
+	if o.Unique.HoldFor > 0 {
+		return timedKey
+	}
+	return index(o.Unique.Waiting) + index(o.Unique.Replace)
+}
+
+// holderForm returns the statement for the holders that make a message with a kind of key a duplicate.
+func (in *inserts) holderForm(kind int) schema.HolderForm {
+	l := in.layout
+	switch kind {
+	case plainKey:
+		return schema.HolderForm{Condition: l.HoldsKey()}
+	case timedKey:
+		return schema.HolderForm{Lock: true, Condition: fmt.Sprintf("t.%s > %s", l.Q(schema.RoleRetryAfter), schema.DialectOf(l).Now(l.Column(schema.RoleRetryAfter)))}
+	}
+	return in.waiting.holders[kind-waitingKey]
+}
+
+// storedKeys returns the key that each row or its hold stores. It is zero for a row without a key.
 func storedKeys(rows []outgoing) []schema.StoredKey {
 	keys := make([]schema.StoredKey, len(rows))
 	for i := range rows {
-		if o := &rows[i]; o.Unique != nil && o.Unique.HoldFor == 0 {
-			keys[i] = schema.StoredKey{Group: o.Group, Key: o.Unique.Key}
+		if o := &rows[i]; o.Unique != nil {
+			keys[i] = schema.StoredKey{Group: cmp.Or(o.Unique.Group, o.Group), Key: o.Unique.Key}
 		}
 	}
 	return keys
 }
 
 // findHolders looks for the holders of the rows' keys on ex, and sets aside the duplicates that need no
-// statement. If ex is a caller's transaction, it pins their holders.
+// statement. inTx reports that ex is the application's transaction, which pins their holders.
 func (q *Queue) findHolders(ctx context.Context, ex Execer, inTx bool, in *inserts, rows []outgoing) (rest, duplicates []outgoing, err error) {
-	if in.once == nil || !in.rules.Keys || in.rules.Rows == 0 || len(rows) < schema.MinKeys || !slices.ContainsFunc(rows, func(o outgoing) bool { return o.Unique != nil && in.needsHolder(&o) }) {
+	if in.once == nil || !in.rules.Keys || in.rules.Rows == 0 || len(rows) < schema.MinKeys {
+		return rows, nil, nil
+	}
+	var kinds []int
+	lastInOrder := make(map[string]int) // by Message.Key
+	for i := range rows {
+		if o := &rows[i]; o.Unique != nil && in.needsHolder(o) && !slices.Contains(kinds, o.keyKind()) {
+			kinds = append(kinds, o.keyKind())
+		}
+		lastInOrder[rows[i].message.Key] = i
+	}
+	if kinds == nil {
 		return rows, nil, nil
 	}
 	keys := storedKeys(rows)
-	lastInOrder := make(map[string]int) // by Message.Key
-	for i := range rows {
-		lastInOrder[rows[i].message.Key] = i
-	}
-	plain := schema.HolderForm{Condition: in.layout.HoldsKey()}
-	if inTx {
-		plain = schema.HolderForm{Condition: in.layout.KeyGuards().Pinned, Pin: true}
-	}
-	for scope, form := range []schema.HolderForm{plain, in.waiting.holders[0], in.waiting.holders[1]} {
+	lenient := inTx && in.rules.KeyIndex != "" // see [shape].strict
+	for _, kind := range kinds {
+		form := schema.HolderForm{Condition: in.holderForm(kind).Condition}
+		if inTx && kind == plainKey {
+			form = schema.HolderForm{Condition: in.layout.KeyGuards().Pinned, Pin: true}
+		}
 		holders, err := in.layout.FindHolders(database.StatementContext(ctx, q.db), ex, in.rules, form, keys, func(i int) bool {
-			o := &rows[i]
-			// A row that its set misses is inserted after the others, which must not break the order of a Message.Key.
-			ordered := o.Unique.Waiting && o.message.Key != "" && lastInOrder[o.message.Key] > i
-			return index(o.Unique.Waiting)+index(o.Unique.Replace) == scope && in.needsHolder(o) && !o.named && !ordered
+			return rows[i].keyKind() == kind && !rows[i].named
 		})
 		if err != nil {
 			return rows, nil, fmt.Errorf("looking up unique keys: %w", err)
 		}
 		for i, holder := range holders {
-			if o := &rows[i]; holder.Free || holder.ID != nil {
-				o.looked = true
-				o.Unique.ID = holder.ID
-				o.Unique.Absent = int64(index(inTx && holder.Free))
+			o := &rows[i]
+			switch {
+			case holder.ID != nil: // a constraint may reject even the row of a duplicate that waits
+				o.looked = kind != waitingKey || in.fragility != schema.Fragile
+				o.holder = holder.ID
+			case holder.Free: // a row that a lenient set skips follows the others, and its hold would not stop it
+				o.looked = !lenient || kind == plainKey || kind != timedKey && (o.message.Key == "" || lastInOrder[o.message.Key] == i)
+				o.Unique.Absent = int64(index(inTx))
 			}
 		}
 	}
+	rest = make([]outgoing, 0, len(rows))
 	for _, o := range rows {
-		if o.looked && o.Unique.ID != nil && !o.Unique.Waiting {
+		if o.holder != nil && !o.locksHolder() {
 			o.found = schema.OnceThere
-			o.rowID = o.Unique.ID
+			o.rowID = o.holder
 			duplicates = append(duplicates, o)
 		} else {
 			rest = append(rest, o)
 		}
 	}
 	return rest, duplicates, nil
+}
+
+// forgetHolders undoes [Queue.findHolders] after a failure, which a changed holder may have caused. It reports
+// whether that changes any row.
+func forgetHolders(rows []outgoing) (changed bool) {
+	for i := range rows {
+		changed = changed || rows[i].looked
+		rows[i].looked = false
+	}
+	return changed
 }
 
 // commit is the [sendFunc] that has a transaction of its own.

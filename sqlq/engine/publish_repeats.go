@@ -18,9 +18,9 @@ type repeats struct {
 }
 
 // withoutRepeats returns the rows that must be sent, and the repeats of the others. A table whose constraints or
-// triggers are known to reject rows gets every row.
+// triggers may reject rows gets every row.
 func (in *inserts) withoutRepeats(rows []outgoing) (sent []outgoing, all []*repeats) {
-	if in.once == nil || len(rows) < 3 || in.fragility == schema.Fragile {
+	if in.once == nil || len(rows) < 3 || in.fragility != schema.Brittle && !in.rules.Plain {
 		return rows, nil
 	}
 	keys := storedKeys(rows)
@@ -59,11 +59,11 @@ func (in *inserts) withoutRepeats(rows []outgoing) (sent []outgoing, all []*repe
 
 func (o *outgoing) repeats(earlier *outgoing) bool {
 	a, b := o.message, earlier.message
-	return a.Unique == b.Unique && a.Delay == b.Delay && a.Expires == b.Expires
+	return !o.named && !earlier.named && a.Unique == b.Unique && a.Delay == b.Delay && a.Expires == b.Expires
 }
 
 // finishRepeats gives the skipped messages their results. It returns those that must be sent after all, because
-// the decisive one was rejected.
+// the decisive one was rejected, as by a new constraint.
 func (q *Queue) finishRepeats(ctx context.Context, ex Execer, in *inserts, all []*repeats) (unsent []outgoing) {
 	for _, r := range all {
 		err := *r.decisive.err
@@ -78,7 +78,7 @@ func (q *Queue) finishRepeats(ctx context.Context, ex Execer, in *inserts, all [
 				continue
 			}
 			o.found = schema.OnceThere
-			if receipt := r.decisive.receipt; receipt != nil {
+			if receipt := r.decisive.receipt; receipt != nil && o.Unique.HoldFor == 0 {
 				o.rowID = receipt.ID
 			}
 			q.reportResults(ctx, ex, in, []outgoing{o})

@@ -26,7 +26,8 @@ type outgoing struct {
 	unsure  bool  // a trigger may have rolled the written rows back
 
 	single bool  // the row must not be part of a set
-	looked bool  // [Queue.findHolders] has found the key free, or its holder Unique.ID
+	looked bool  // [Queue.findHolders] has found the key free, or its holder
+	holder any   // the id of that row
 	probes bool  // see [KeyGuards]
 	pins   int64 // 1: see [KeyGuards]
 

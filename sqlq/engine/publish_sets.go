@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -16,7 +17,11 @@ type shape struct {
 	replies         bool // the ids come from the server's reply
 	keyed, pins     bool
 	probes          bool
-	held, replaces  bool // the keys have holders that wait, and the rows replace them
+	kind            int  // of the keys
+	held, noWait    bool // see [schema.HolderForm].Lock
+	// strict fails if a key that was free has gained a holder. On InnoDB, the application's transaction
+	// skips such a row instead, because it cannot release its locks for a repetition.
+	strict bool
 }
 
 // shapeOf returns the shape of a row, and false if the row needs a statement of its own.
@@ -24,14 +29,15 @@ func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
 	s := shape{withID: o.ID != nil, expires: o.Expires != nil, keyed: o.Unique != nil, pins: o.pins == 1, probes: o.probes}
 	s.ids = o.receipt != nil && (s.keyed || !s.withID)
 	switch {
-	case o.single, in.rules.Rows == 0, s.ids && !in.rules.IDs:
+	case o.single, in.rules.Rows == 0, s.ids && !in.rules.IDs && (!o.looked || o.Unique.HoldFor > 0 && o.holder == nil):
 		return s, false
 	case o.Key == nil && in.columns[schema.RoleKey].NotNull: // MySQL may store a zero instead of rejecting the set
 		return s, false
 	case s.keyed:
-		s.held = o.looked && o.Unique.ID != nil
-		s.replaces = s.held && o.Unique.Replace
-		return s, in.rules.Keys && o.Unique.HoldFor == 0 && (o.looked || !in.needsHolder(o))
+		s.kind = o.keyKind()
+		s.held = o.looked && o.holder != nil
+		s.strict = o.looked && (o.probes || in.rules.KeyIndex == "")
+		return s, in.rules.Keys && (o.looked || !in.needsHolder(o))
 	}
 	return s, true
 }
@@ -87,19 +93,31 @@ func (in *inserts) setFor(s shape) *setInsert {
 		return known.(*setInsert)
 	}
 	l := in.layout
-	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed, KeyIndex: in.rules.KeyIndex, Probe: s.probes}
+	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed, Strict: s.strict, KeyIndex: in.rules.KeyIndex, Probe: s.probes}
 	if s.pins {
 		form.Pin = l.KeyGuards().Pin
 	}
 	row := newInsertion(l, s.withID, s.expires || s.keyed)
 	set := &setInsert{}
+	d := schema.DialectOf(l)
 	switch {
 	case s.held:
-		set.Set = schema.DialectOf(l).(schema.HolderFinder).CompileHolderSet(l, in.waiting.holders[index(s.replaces)])
+		holders := in.holderForm(s.kind)
+		holders.NoWait = s.noWait
+		set.Set = d.(schema.HolderFinder).CompileHolderSet(l, holders)
+		if s.kind == timedKey {
+			inHoldGroup(set.Set)
+		}
+	case s.kind == timedKey:
+		form.IDs = false
+		holds := inHoldGroup(d.CompileSet(l, schema.HoldRow(l), form))
+		set.Set = schema.JoinSets(holds, d.CompileSet(l, row, schema.SetForm{Guard: form.Guard, IDs: s.ids && !s.withID}))
+	case s.keyed:
+		set.Set = d.CompileSet(l, row.WithKey(l), form)
 	case s.replies:
-		set.Set = schema.DialectOf(l).(schema.ReplyInserter).CompileReplySet(l, row)
+		set.Set = d.(schema.ReplyInserter).CompileReplySet(l, row)
 	default:
-		set.Set = schema.DialectOf(l).CompileSet(l, row, form)
+		set.Set = d.CompileSet(l, row, form)
 	}
 	set.getters = set.Getters()
 	set.spaced = (spacesRows(l) || s.held) && !slices.Contains(set.Names, "now") // :now is each row's own
@@ -107,10 +125,21 @@ func (in *inserts) setFor(s shape) *setInsert {
 	return set
 }
 
-// setSteps adds the steps that insert rows of one shape. replies is [inserts.readsReplies].
-func (in *inserts) setSteps(steps []Step, rows []outgoing, replies bool) []Step {
+// inHoldGroup makes a set look for its keys among the holds.
+func inHoldGroup(set *schema.Set) *schema.Set {
+	for i, name := range set.Names {
+		if name == "group" {
+			set.Names[i] = "hold_group"
+		}
+	}
+	return set
+}
+
+// setSteps adds the steps that insert rows of one shape on ex.
+func (in *inserts) setSteps(steps []Step, rows []outgoing, ex Execer) []Step {
 	s, _ := in.shapeOf(&rows[0])
-	s.replies = replies && s.ids && !s.keyed
+	s.replies = s.ids && !s.keyed && in.readsReplies(ex)
+	s.noWait = s.held && database.IsImpatient(ex)
 	set := in.setFor(s)
 	for i := range rows {
 		rows[i].found = schema.OnceDone
@@ -119,14 +148,17 @@ func (in *inserts) setSteps(steps []Step, rows []outgoing, replies bool) []Step 
 	return append(steps, set.Steps(schema.SetRows{
 		Len: len(rows),
 		Value: func(row, param int) any {
-			if set.spaced && set.Names[param] == "delay" {
+			switch name := set.Names[param]; {
+			case set.spaced && name == "delay":
 				return rows[row].Delay + int64(row)
+			case s.held && name == "hold_id":
+				return rows[row].holder
 			}
 			return set.getters[param](&rows[row].Values)
 		},
 		Report: func(row, result int, id any) {
-			if s.keyed && !s.held && rows[row].Unique.Waiting && (result == schema.OnceThere || result == schema.OnceUnseen) {
-				result = schema.SetMissed // the key has gained a holder, which is not locked
+			if result == schema.SetMissed || s.held && s.kind == timedKey {
+				id = nil // it is not that of a message
 			}
 			rows[row].found = result
 			rows[row].rowID = id

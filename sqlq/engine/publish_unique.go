@@ -173,7 +173,7 @@ func compileGuards(l *schema.Layout) (g guards, err error) {
 func (g guards) before(o *outgoing, ex Execer) *schema.Statement {
 	impatient := database.IsImpatient(ex)
 	switch {
-	case o.Unique == nil, !o.probes && !impatient:
+	case !o.probes:
 		return nil
 	case impatient && g.lock == nil: // the server limits the waits
 		return nil
@@ -188,18 +188,8 @@ func (g guards) before(o *outgoing, ex Execer) *schema.Statement {
 }
 
 // failUncommitted fails all rows if [database.UncommittedKeys] finds a key, and reports whether it did.
-func (q *Queue) failUncommitted(ctx context.Context, tx Execer, l *schema.Layout, rows []outgoing) bool {
-	keys := make([]schema.StoredKey, len(rows))
-	for i := range rows {
-		switch o := &rows[i]; {
-		case o.Unique == nil:
-		case o.Unique.HoldFor > 0:
-			keys[i] = schema.StoredKey{Group: o.Unique.Group, Key: o.Unique.Key}
-		default:
-			keys[i] = schema.StoredKey{Group: o.Group, Key: o.Unique.Key}
-		}
-	}
-	errs := database.UncommittedKeys(ctx, q.db, tx, l, keys)
+func (q *Queue) failUncommitted(ctx context.Context, tx Execer, in *inserts, rows []outgoing) bool {
+	errs := database.UncommittedKeys(ctx, q.db, tx, in.layout, in.rules, storedKeys(rows))
 	for i, err := range errs {
 		rows[i].fail(fmt.Errorf("%s: publishing: %w", q.name, err))
 	}

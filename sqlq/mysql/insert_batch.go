@@ -24,29 +24,31 @@ func (dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout)
 	rows, err := db.Query(ctx, `SELECT CAST(@@max_allowed_packet AS SIGNED), @@auto_increment_offset <= @@auto_increment_increment,
 		(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND ENGINE = 'InnoDB'),
 		(SELECT COUNT(*) FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL),
-		COUNT(*), COUNT(NULLIF(ACTION_TIMING, 'AFTER')) FROM information_schema.TRIGGERS
-		WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? AND EVENT_MANIPULATION = 'INSERT'`, home, l.Name, home, l.Name, home, l.Name)
+		(SELECT COUNT(*) FROM information_schema.TABLE_CONSTRAINTS WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND CONSTRAINT_TYPE = 'CHECK' AND CONSTRAINT_NAME <> ?) + COUNT(*),
+		COUNT(NULLIF(EVENT_MANIPULATION, 'UPDATE')), COUNT(NULLIF(EVENT_MANIPULATION = 'INSERT' AND ACTION_TIMING = 'BEFORE', 0)) FROM information_schema.TRIGGERS
+		WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? AND EVENT_MANIPULATION <> 'DELETE'`,
+		home, l.Name, home, l.Name, home, l.Name, l.Headers, home, l.Name) // MariaDB's JSON column has a CHECK with its name
 	if err != nil {
 		return schema.SetRules{}, err
 	}
-	var packet, regularIDs, innoDB, foreignKeys, triggers, beforeTriggers int
+	var packet, regularIDs, innoDB, foreignKeys, checksAndTriggers, triggers, beforeTriggers int
 	if rows.Next() {
-		err = rows.Scan(&packet, &regularIDs, &innoDB, &foreignKeys, &triggers, &beforeTriggers)
+		err = rows.Scan(&packet, &regularIDs, &innoDB, &foreignKeys, &checksAndTriggers, &triggers, &beforeTriggers)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || innoDB == 0 {
 		return schema.SetRules{Limit: "each message needs its own INSERT and each call its own commit, because the table is not InnoDB"}, err
 	}
 	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
 	// The text is a few times the size of the values.
-	rules := schema.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2)}
+	rules := schema.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2), KeyIndex: keyIndex(l, indexes)}
+	rules.Keys = rules.KeyIndex != ""
 	if err == nil && triggers == 0 && !seesTriggers(ctx, db, l.Place(), l.Name) {
 		rules.Limit = "calls share no commits and Enqueue inserts one row at a time, because the account cannot see the table's triggers; grant it TRIGGER on the table"
 		return rules, nil
 	}
 	rules.IDs = beforeTriggers == 0 && regularIDs == 1
-	rules.KeyIndex = keyIndex(l, indexes)
-	rules.Keys = rules.IDs && rules.KeyIndex != ""
 	rules.Shares = foreignKeys+triggers == 0 && !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) })
+	rules.Plain = rules.Shares && checksAndTriggers == 0
 	if !rules.Shares {
 		rules.Limit = "calls share no commits, because the table has an INSERT trigger, a foreign key or a custom unique index"
 	}

@@ -14,70 +14,85 @@ import (
 // only keys that a read has found free, and a holder is locked by its id.
 
 // keyIndex returns the name of the index of unique keys, or "" if the table cannot have set statements for them.
-// An INSERT recognizes its rows by their ids and their exact keys, and CHAR drops trailing spaces.
 func keyIndex(l *schema.Layout, indexes []foundIndex) string {
-	id := l.Column(schema.RoleID)
-	if !l.HasTextKeys() || strings.HasPrefix(l.Column(schema.RoleUnique).Type, "char") || id.Index == "" || id.Default && !id.AutoIncrement {
+	i := slices.IndexFunc(indexes, func(x foundIndex) bool { return x.keepsApart(l) })
+	if i < 0 || !l.HasTextKeys() || l.Column(schema.RoleID).Index == "" {
 		return ""
 	}
-	if i := slices.IndexFunc(indexes, func(x foundIndex) bool { return x.keepsApart(l) }); i >= 0 {
-		return indexes[i].name
-	}
-	return ""
+	return indexes[i].name
 }
+
+// failRow is an expression that fails when it is evaluated for a row s, before the next row is locked.
+const failRow = "~0 + s.settle_n"
 
 // CompileHolderSet implements schema.HolderFinder.
 func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schema.Set {
-	j := holderJoin{l: l, index: form.KeyIndex, condition: form.Condition}
-	switch {
-	case form.Replace != "": // at READ COMMITTED, the UPDATE keeps no lock on a row that it skips
-		return j.compile(j.lock(lockT), j.update(form.Replace), j.lock(lockT))
-	case form.Lock:
-		return j.compile(j.lock(lockT))
-	case form.Pin:
-		return j.compile(j.lock(share + ofHolders + " SKIP LOCKED"))
+	j := holderJoin{l, form.KeyIndex}
+	_, same := sameKey(l)
+	meets := func(otherwise string) string {
+		return fmt.Sprintf("IF(%s AND %s, 1, %s)", same, form.Condition, otherwise)
 	}
-	return j.compile(j.find(""))
+	holder := hasID(l, ":hold_id")
+	lock := lockT
+	switch {
+	case form.Pin:
+		return j.query(meets("0"), byID(l)+" ON "+holder+share+ofHolders+" SKIP LOCKED")
+	case !form.Lock:
+		return j.query(meets("0"), j.byKey())
+	case form.NoWait:
+		lock += " NOWAIT"
+	}
+	set := j.query(meets(failRow), byID(l)+" ON "+holder+lock)
+	if form.Replace == "" {
+		return set
+	}
+	return schema.JoinSets(set, j.compile(fmt.Sprintf("UPDATE %s STRAIGHT_JOIN %s SET %s WHERE %s", setRows, byID(l), form.Replace, holder), nil))
 }
 
-// compileKeyedSet is the set form of Once for keys that were free. The server does not say which rows have met a
-// key after all, so a query then finds the holders that the INSERT has made.
+// compileKeyedSet is the set form of Once for keys that were free. Unless it is strict, it locks the holders that it
+// meets after all, and lists those rows in @settle_met. Failing would take back the earlier rows of the INSERT, and
+// a transaction that waits for one of them would then deadlock with the repetition.
 func (d dialect) compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
-	id := "t." + l.Q(schema.RoleID)
-	j := holderJoin{l: l, index: form.KeyIndex, condition: hasID(l, ":id")}
-	if !slices.Contains(row.Columns, l.Q(schema.RoleID)) { // see readSetIDs
-		j.condition = fmt.Sprintf("LAST_INSERT_ID() > 0 AND %s >= LAST_INSERT_ID() AND %[1]s < LAST_INSERT_ID() + s.settle_len * @@auto_increment_increment", id)
+	j := holderJoin{l, form.KeyIndex}
+	var sets []*schema.Set
+	if form.Probe {
+		sets = append(sets, j.compile("SELECT 1 FROM "+setRows+" STRAIGHT_JOIN "+j.byKey()+share+ofHolders+" NOWAIT", func(schema.SetRows, driver.Rows) error { return nil }))
 	}
-	insert := d.CompileSet(l, row.WithKey(l), schema.SetForm{})
-	probe := j.compile(j.find(share + ofHolders + " NOWAIT"))
-	made := j.compile(j.find(""))
-	names := slices.Concat(insert.Names, made.Names)
-	return &schema.Set{Names: names, Steps: func(rows schema.SetRows) (steps []driver.Step) {
-		holders := schema.SetRows{
-			Len:   rows.Len,
-			Value: func(row, param int) any { return rows.Value(row, len(insert.Names)+param) },
-			Report: func(row, result int, id any) {
+	counting := *row
+	onKey := ""
+	if key := l.Q(schema.RoleUnique); !form.Strict {
+		counting.Values = slices.Clone(row.Values)
+		value := &counting.Values[slices.Index(row.Columns, key)]
+		*value = "IF(@settle_row := @settle_row + 1, " + *value + ", NULL)"
+		onKey = fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF((@settle_met := CONCAT(@settle_met, ',', @settle_row)) IS NULL, NULL, %[1]s)", key)
+	}
+	insert := d.CompileSet(l, &counting, schema.SetForm{})
+	sets = append(sets, &schema.Set{Names: insert.Names, Steps: func(rows schema.SetRows) []driver.Step {
+		steps := insert.Steps(rows)
+		steps[0].SQL = "SET @settle_row = 0, @settle_met = '';\n" + steps[0].SQL + onKey
+		return steps
+	}})
+	if form.IDs || !form.Strict { // a trigger may have changed a row's id, or even its key
+		result := fmt.Sprintf("IF(FIND_IN_SET(s.settle_n, @settle_met), 0, IF(t.%s IS NULL, %s, 1))", l.Q(schema.RoleID), failRow)
+		sets = append(sets, j.compile(j.selecting(result, j.byKey()), func(rows schema.SetRows, found driver.Rows) error {
+			report := rows.Report
+			rows.Report = func(row, result int, id any) {
 				if result == schema.OnceThere {
-					rows.Report(row, schema.OnceDone, id)
-				} else {
-					rows.Report(row, schema.SetMissed, nil)
+					result = schema.OnceDone
 				}
-			},
-		}
-		if form.Probe {
-			steps = probe.Steps(holders)
-		}
-		step := insert.Steps(rows)[0]
-		step.SQL = fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s ON DUPLICATE KEY UPDATE %s = %[2]s", step.SQL, l.Q(schema.RoleUnique))
-		return append(append(steps, step), made.Steps(holders)...)
-	}}
+				report(row, result, id)
+			}
+			return rows.ReadHolders(found)
+		}))
+	}
+	return schema.JoinSets(sets...)
 }
 
 // holderJoin builds statements that join the rows s of a set with their holders t. The rows come first, so the
 // holders are locked in their order.
 type holderJoin struct {
-	l                *schema.Layout
-	index, condition string
+	l     *schema.Layout
+	index string
 }
 
 // ofHolders limits a locking clause to t. MySQL cannot lock a JSON table, and MariaDB has no such syntax.
@@ -86,69 +101,49 @@ const ofHolders = " /*!80001 OF t */"
 // setRows stands for the table s until a text is compiled.
 const setRows = "settle_set_rows"
 
-func (j holderJoin) meets() string {
-	_, same := sameKey(j.l)
-	return same + " AND " + j.condition
+func (j holderJoin) byKey() string {
+	return fmt.Sprintf("%s AS t FORCE INDEX (%s) ON %s", j.l.Ref(), quote(j.index), j.l.HasKey(":group"))
 }
 
-func (j holderJoin) query(join string) string {
-	return fmt.Sprintf("SELECT s.settle_n - 1, %s, IF(%s, 1, 0) FROM %s STRAIGHT_JOIN %s", j.l.Out(schema.RoleID, "t"), j.meets(), setRows, join)
+// selecting returns a query for [schema.SetRows.ReadHolders].
+func (j holderJoin) selecting(result, join string) string {
+	return fmt.Sprintf("SELECT s.settle_n - 1, %s, %s FROM %s LEFT JOIN %s", j.l.Out(schema.RoleID, "t"), result, setRows, join)
 }
 
-func (j holderJoin) find(lock string) string {
-	return j.query(fmt.Sprintf("%s AS t FORCE INDEX (%s) ON %s%s", j.l.Ref(), quote(j.index), j.l.HasKey(":group"), lock))
+func (j holderJoin) query(result, join string) *schema.Set {
+	return j.compile(j.selecting(result, join), schema.SetRows.ReadHolders)
 }
 
-func (j holderJoin) byID() string { return byID(j.l) + " ON " + hasID(j.l, ":hold_id") }
-
-func (j holderJoin) lock(lock string) string { return j.query(j.byID() + lock) }
-
-func (j holderJoin) update(set string) string {
-	return fmt.Sprintf("UPDATE %s STRAIGHT_JOIN %s SET %s WHERE %s", setRows, j.byID(), set, j.meets())
-}
-
-// compile returns the set that runs the texts, and reports the result of the last. In each text, setRows becomes the
-// table s, with a column for each of the text's parameters. That is JSON, because the servers truncate long values
-// and parameters in the columns of VALUES and UNION.
-func (j holderJoin) compile(texts ...string) *schema.Set {
-	set := &schema.Set{}
-	steps := make([]func(schema.SetRows) driver.Step, len(texts))
-	for i, text := range texts {
-		text, names := schema.ReplaceParams(text, j.value)
-		names = slices.Compact(slices.Sorted(slices.Values(names)))
-		columns := "settle_n FOR ORDINALITY, settle_len INT PATH '$[0]'"
-		numbers := make([]bool, len(names))
-		for at, name := range names {
-			as := j.numberType(name)
-			numbers[at] = as != ""
-			columns += fmt.Sprintf(", settle_%s %s PATH '$[%d]'", name, cmp.Or(as, "LONGTEXT CHARACTER SET ascii"), at+1)
-		}
-		text = strings.Replace(text, setRows, "JSON_TABLE(?, '$[*]' COLUMNS ("+columns+")) AS s", 1)
-		first := len(set.Names)
-		set.Names = append(set.Names, names...)
-		steps[i] = func(rows schema.SetRows) driver.Step {
-			return driver.Step{SQL: text, Args: []any{packRows(rows, first, numbers)}}
-		}
+// compile returns the set that runs text, and passes its result to read if that is not nil. setRows becomes the
+// table s, with a column for each parameter. That is JSON, because the servers truncate long values and
+// parameters in the columns of VALUES and UNION.
+func (j holderJoin) compile(text string, read func(schema.SetRows, driver.Rows) error) *schema.Set {
+	text, names := schema.ReplaceParams(text, j.value)
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	columns := "settle_n FOR ORDINALITY"
+	numbers := make([]bool, len(names))
+	for at, name := range names {
+		as := j.numberType(name)
+		numbers[at] = as != ""
+		columns += fmt.Sprintf(", settle_%s %s PATH '$[%d]'", name, cmp.Or(as, "LONGTEXT CHARACTER SET ascii"), at)
 	}
-	set.Steps = func(rows schema.SetRows) (all []driver.Step) {
-		for _, step := range steps {
-			all = append(all, step(rows))
+	text = strings.Replace(text, setRows, "JSON_TABLE(?, '$[*]' COLUMNS ("+columns+")) AS s", 1)
+	return &schema.Set{Names: names, Steps: func(rows schema.SetRows) []driver.Step {
+		step := driver.Step{SQL: text, Args: []any{packRows(rows, numbers)}}
+		if read != nil {
+			step.Rows = func(found driver.Rows) error { return read(rows, found) }
 		}
-		all[0].Rows = func(driver.Rows) error { return nil } // or its result would be taken for that of the last
-		all[len(all)-1].Rows = rows.ReadHolders
-		return all
-	}
-	return set
+		return []driver.Step{step}
+	}}
 }
 
-// packRows returns a JSON list with a list for each row: the number of rows, and then the parameters from first on.
-// Those that are not numbers are in base64.
-func packRows(rows schema.SetRows, first int, numbers []bool) any {
+// packRows returns a JSON list with the parameters of each row. Those that are not numbers are in base64.
+func packRows(rows schema.SetRows, numbers []bool) any {
 	all := make([][]any, rows.Len)
 	for row := range all {
-		all[row] = append(make([]any, 0, 1+len(numbers)), rows.Len)
+		all[row] = make([]any, 0, len(numbers))
 		for at, number := range numbers {
-			value := rows.Value(row, first+at)
+			value := rows.Value(row, at)
 			if _, binary := value.([]byte); value != nil && !number && !binary {
 				value = fmt.Append([]byte{}, value)
 			}

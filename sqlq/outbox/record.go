@@ -53,20 +53,23 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	if err != nil {
 		return err
 	}
-	inRuns := t.takesKeys(all) && !database.IsImpatient(tx)
+	tx = database.ForRows(tx, len(all))
+	impatient := database.IsImpatient(tx)
+	if impatient {
+		if err := b.uncommittedKeys(ctx, tx, t, all); err != nil {
+			return err
+		}
+	}
+	inRuns := t.takesKeys(all)
 	if inRuns {
-		if err := b.findHolders(ctx, tx, true, t, all); err != nil {
+		if err := b.findHolders(ctx, tx, !impatient, t, all); err != nil {
 			b.invalidate() // the index may have been replaced
 			return err
 		}
 	}
-	if database.IsImpatient(tx) {
+	if impatient {
 		t.probe(all, true)
-		err = b.uncommittedKeys(ctx, tx, t, all)
-	} else {
-		err = b.pin(ctx, tx, t, all)
-	}
-	if err != nil {
+	} else if err := b.pin(ctx, tx, t, all); err != nil {
 		return err
 	}
 	wake := b.sideQueue.WakeOnCommit(ctx)

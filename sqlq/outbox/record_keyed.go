@@ -75,7 +75,7 @@ func (b *Box) tryRuns(ctx context.Context, t *tables, all []*pendingInsert, last
 		b.invalidate()
 	case err == nil || !undone(err):
 		return err == nil, nil, err
-	default:
+	case t.sets.rules.KeyIndex == "" || !b.db.Refuses(err): // otherwise a key may have gained a holder
 		failed = b.operation(ctx, "outbox record").Failed(len(all), err)
 	}
 	reset(all)
@@ -119,8 +119,9 @@ func (b *Box) recordRun(ctx context.Context, tx driver.Execer, t *tables, run []
 		if probe.SQL != "" {
 			steps = append(steps, probe)
 		}
-		side = b.db.Dialect.CompileSet(t.side, t.sets.sideRow, schema.SetForm{
-			Keyed: true, Guard: t.sets.rules.Guard, KeyIndex: t.sets.rules.KeyIndex, Probe: probe.SQL != "", Pin: first.guards[1],
+		probes := probe.SQL != "" && t.sets.rules.KeyIndex != ""
+		side = b.db.Dialect.CompileSet(t.side, t.sets.sideRow.WithKey(t.side), schema.SetForm{
+			Keyed: true, Strict: probes, Probe: probes, Guard: t.sets.rules.Guard, KeyIndex: t.sets.rules.KeyIndex, Pin: first.guards[1],
 		})
 	}
 	guarded := true

@@ -172,7 +172,11 @@ func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, 
 			keys[i].Group = schema.HoldGroup(stateWaiting)
 		}
 	}
-	errs := database.UncommittedKeys(ctx, b.db, tx, t.side, keys)
+	var rules schema.SetRules
+	if t.sets != nil {
+		rules = t.sets.rules
+	}
+	errs := database.UncommittedKeys(ctx, b.db, tx, t.side, rules, keys)
 	if errs == nil {
 		return nil
 	}

@@ -70,7 +70,7 @@ func (d dialect) LaterThanStatement(c schema.Column, micros string) string {
 
 // CompileSet implements schema.Dialect.
 func (dialect) CompileSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
-	if form.Keyed {
+	if form.Keyed && !form.Strict {
 		return compileKeyedSet(l, row, form)
 	}
 	var p setParams
@@ -115,7 +115,7 @@ func compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetFor
 	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", id, l.Ref(), l.HoldsKey()))
 	keyParams := len(p.names)
 	keys := p.rows()
-	insert := p.bind(row.WithKey(l).Select(""))
+	insert := p.bind(row.Select(""))
 	text := fmt.Sprintf("WITH settle_held AS MATERIALIZED (SELECT %s AS ok, ARRAY(SELECT (%s) FROM %s) AS ids), ", form.Guard, holder, keys) +
 		fmt.Sprintf("settle_new AS (%s FROM %s WHERE (SELECT ok FROM settle_held) AND s.settle_holder IS NULL %s DO NOTHING ",
 			insert, p.rows("unnest((SELECT ids FROM settle_held)) AS settle_holder"), onKey(l)) +
@@ -155,6 +155,11 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 	text := "SELECT " + result + " FROM " + from
 	if replace != "" {
 		text = fmt.Sprintf("UPDATE %s AS t SET %s FROM %s WHERE %s = h.settle_row AND h.settle_meets = 1 RETURNING %s", l.Ref(), replace, from, id, result)
+	}
+	if form.Lock { // the cast raises the error
+		text = fmt.Sprintf("WITH settle_held AS (%s) SELECT * FROM settle_held UNION ALL "+
+			"SELECT CAST('a unique key has changed, so settle repeats its messages: ' || count(*) AS int), NULL, 0 "+
+			"FROM settle_held WHERE settle_meets = 1 HAVING count(*) < cardinality(%s)", text, p.arrays[0])
 	}
 	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []driver.Step {
 		return []driver.Step{{SQL: text, Args: p.args(rows), Rows: rows.ReadHolders}}

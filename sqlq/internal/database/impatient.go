@@ -39,6 +39,9 @@ type lockWaitDecliner interface {
 // stepPatience is added to [Patience.Statement] for each step whose end cannot be observed.
 const stepPatience = time.Millisecond
 
+// rowPatience is added to [Patience.Statement] for each row that a statement may handle.
+const rowPatience = 200 * time.Microsecond
+
 // impatientTx is the result of [Impatient].
 type impatientTx struct {
 	driver.Tx
@@ -79,6 +82,15 @@ func WithoutLockWaits(ctx context.Context, db *Database, tx driver.Execer, work 
 func IsImpatient(tx driver.Execer) bool {
 	_, ok := tx.(impatientTx)
 	return ok
+}
+
+// ForRows returns tx with the patience for statements that handle n rows each.
+func ForRows(tx driver.Execer, n int) driver.Execer {
+	if t, ok := tx.(impatientTx); ok && t.Statement > 0 {
+		t.Statement += time.Duration(n) * rowPatience
+		return t
+	}
+	return tx
 }
 
 // Batch gives up if no result arrives for [Patience.Statement], so a long batch needs no more patience.

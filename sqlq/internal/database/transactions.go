@@ -130,7 +130,8 @@ func (db *Database) Within(ctx context.Context, tx driver.Execer, steps []driver
 	}
 	err = tx.Batch(ctx, steps)
 	var at *driver.StepError
-	if err == nil || f == schema.Sturdy && errors.As(err, &at) && at.Index == 0 {
+	// The step before one that reports its id writes nothing; see [schema.IDReplier].
+	if err == nil || f == schema.Sturdy && errors.As(err, &at) && (at.Index == 0 || at.Index == 1 && steps[1].InsertID != nil) {
 		return err
 	}
 	return TxAborted(err)

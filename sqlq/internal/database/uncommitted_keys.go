@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -27,7 +28,7 @@ type dirtyReader interface {
 // UncommittedKeys checks the keys of a publish in tx, if tx has [Patience.Search]. keys has one element for each
 // message, which is zero without a key. If any key is uncommitted, the result has an error for each message.
 // It is nil otherwise, and if the search fails: the guards of the inserts then find the keys.
-func UncommittedKeys(ctx context.Context, db *Database, tx driver.Execer, l *schema.Layout, keys []schema.StoredKey) []error {
+func UncommittedKeys(ctx context.Context, db *Database, tx driver.Execer, l *schema.Layout, rules schema.SetRules, keys []schema.StoredKey) []error {
 	impatient, _ := tx.(impatientTx)
 	pool, ok := db.DB.(dirtyReader)
 	if !ok || impatient.Search == 0 || !l.Has(schema.RoleUnique) {
@@ -37,25 +38,32 @@ func UncommittedKeys(ctx context.Context, db *Database, tx driver.Execer, l *sch
 	if err != nil {
 		return nil
 	}
-	suspect := make([]bool, len(keys))
+	var suspects []int
 	for i, k := range keys {
-		suspect[i] = k.Key != ""
+		if k.Key != "" {
+			suspects = append(suspects, i)
+		}
 	}
 	// narrow keeps the suspects that run finds, or those that it does not find. It reports whether any is left.
 	narrow := func(run func([]driver.Step) error, found bool) bool {
 		var steps []driver.Step
-		var left bool
-		for i, k := range keys {
-			if suspect[i] {
-				values := &schema.Values{Group: k.Group, Unique: &schema.UniqueKey{Key: k.Key}}
+		holders := make([]schema.Holder, len(keys))
+		if rules.Keys && len(suspects) >= schema.MinKeys {
+			steps = l.HolderSteps(rules, schema.HolderForm{Condition: "TRUE"}, keys, suspects, holders)
+		} else {
+			for _, i := range suspects {
+				values := &schema.Values{Group: keys[i].Group, Unique: &schema.UniqueKey{Key: keys[i].Key}}
 				steps = append(steps, driver.Step{SQL: find.SQL, Args: find.Args(values), Rows: func(rows driver.Rows) error {
-					suspect[i] = rows.Next() == found
-					left = left || suspect[i]
+					holders[i].Free = !rows.Next()
 					return nil
 				}})
 			}
 		}
-		return len(steps) > 0 && run(steps) == nil && left
+		if len(steps) == 0 || run(steps) != nil {
+			return false
+		}
+		suspects = slices.DeleteFunc(suspects, func(i int) bool { return holders[i].Free == found })
+		return len(suspects) > 0
 	}
 	searching, cancel := context.WithTimeout(ctx, impatient.Search)
 	defer cancel()
@@ -64,12 +72,9 @@ func UncommittedKeys(ctx context.Context, db *Database, tx driver.Execer, l *sch
 	if !narrow(dirty, true) || !narrow(committed, false) {
 		return nil
 	}
-	errs := make([]error, len(keys))
-	for i := range errs {
-		errs[i] = errOtherKeyUncommitted
-		if suspect[i] {
-			errs[i] = ErrKeyUncommitted
-		}
+	errs := slices.Repeat([]error{errOtherKeyUncommitted}, len(keys))
+	for _, i := range suspects {
+		errs[i] = ErrKeyUncommitted
 	}
 	return errs
 }

@@ -10,6 +10,9 @@ import (
 // This file finds the holders of many unique keys at a time. A key's holder is the row that has it. A publish
 // that knows them can use set statements for the free keys and for the waiting holders. Every other message
 // keeps its own statements.
+//
+// A holder can change after it was found. A set statement then fails, and its rows are repeated one by one.
+// Publishing only the changed keys afterwards would take their locks out of order, or need a second commit.
 
 // HolderFinder is a dialect with set statements for holders. It is required for [SetRules].Keys.
 type HolderFinder interface {
@@ -19,13 +22,14 @@ type HolderFinder interface {
 	CompileHolderSet(l *Layout, form HolderForm) *Set
 }
 
-// HolderForm selects a variant of a statement for holders. With a lock, :hold_id is the id that a statement
-// without one has reported, and another holder may be missed.
+// HolderForm selects a variant of a statement for holders. With Lock or Pin, :hold_id is the id that a
+// statement without them has reported.
 type HolderForm struct {
 	KeyIndex  string // see [SetRules]
 	Condition string
-	Lock      bool   // lock each holder as [Dialect.OnceWaiting] does
-	Replace   string // with Lock, assignments for the holders that meet the condition
+	Lock      bool   // lock each holder as [Dialect.OnceWaiting] does, and fail unless all meet the condition
+	NoWait    bool   // with Lock, fail like [KeyGuards].Lock if a holder is locked
+	Replace   string // with Lock, assignments for the holders
 	Pin       bool   // take a shared lock, and miss a holder that is locked; only with a KeyIndex
 }
 
@@ -78,32 +82,39 @@ func (l *Layout) FindHolders(ctx context.Context, ex driver.Execer, rules SetRul
 	}
 	holders := make([]Holder, len(keys))
 	find := func(pin bool) error {
-		set := l.d.(HolderFinder).CompileHolderSet(l, HolderForm{KeyIndex: rules.KeyIndex, Condition: form.Condition, Pin: pin})
-		var steps []driver.Step
-		for part := range slices.Chunk(todo, rules.Rows) {
-			values := make([]Args, len(part)) // a report overwrites the holder's id
-			for row, i := range part {
-				values[row] = Args{"group": keys[i].Group, "unique": keys[i].Key, "hold_id": holders[i].ID}
-			}
-			steps = append(steps, set.Steps(SetRows{
-				Len:   len(part),
-				Value: func(row, param int) any { return values[row][set.Names[param]] },
-				Report: func(row, result int, id any) {
-					holders[part[row]] = Holder{Free: id == nil && !pin}
-					if result == OnceThere {
-						holders[part[row]].ID = id
-					}
-				},
-			})...)
-		}
-		return ex.Batch(ctx, steps)
+		form.Pin = pin
+		return ex.Batch(ctx, l.HolderSteps(rules, form, keys, todo, holders))
 	}
+	pins := form.Pin
 	err := find(false)
-	if todo = slices.DeleteFunc(todo, func(i int) bool { return holders[i].ID == nil }); err == nil && form.Pin && len(todo) > 0 {
+	if todo = slices.DeleteFunc(todo, func(i int) bool { return holders[i].ID == nil }); err == nil && pins && len(todo) > 0 {
 		err = find(true)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return holders, nil
+}
+
+// HolderSteps returns the steps that visit the holders of the keys at some indexes, and update those in holders.
+func (l *Layout) HolderSteps(rules SetRules, form HolderForm, keys []StoredKey, indexes []int, holders []Holder) (steps []driver.Step) {
+	form.KeyIndex = rules.KeyIndex
+	set := l.d.(HolderFinder).CompileHolderSet(l, form)
+	for part := range slices.Chunk(indexes, rules.Rows) {
+		values := make([]Args, len(part)) // a report overwrites the holder's id
+		for row, i := range part {
+			values[row] = Args{"group": keys[i].Group, "unique": keys[i].Key, "hold_id": holders[i].ID}
+		}
+		steps = append(steps, set.Steps(SetRows{
+			Len:   len(part),
+			Value: func(row, param int) any { return values[row][set.Names[param]] },
+			Report: func(row, result int, id any) {
+				holders[part[row]] = Holder{Free: id == nil && !form.Pin}
+				if result == OnceThere {
+					holders[part[row]].ID = id
+				}
+			},
+		})...)
+	}
+	return steps
 }

@@ -116,7 +116,7 @@ type UniqueKey struct {
 	Key     string
 	HoldFor int64 // microseconds; 0 if no row holds the key
 	Group   string
-	ID      any   // of that row, or else of the key's [Holder]
+	ID      any   // of that row
 	Absent  int64 // the first result of [KeyGuards].Peek, or 0
 	Waiting bool  // the message holds the key only while it waits
 	Replace bool  // it replaces the waiting message; implies Waiting

@@ -24,6 +24,7 @@ type SetRules struct {
 	KeyIndex string
 
 	Shares bool // unrelated callers may share a transaction
+	Plain  bool // a [Sturdy] table is known to have no custom constraint or trigger
 	// LockTimeout, if set, runs first in a shared transaction. It ends a wait for a lock that only
 	// some of the rows need.
 	LockTimeout string
@@ -60,9 +61,10 @@ func SizeOf(values ...any) (size int) {
 type SetForm struct {
 	Guard string // see [SetRules]
 	IDs   bool   // report the id of each row
-	Keyed bool   // skip the rows whose key :unique is taken; no key occurs twice in the set
+	Keyed bool   // the rows store the key :unique, and are skipped if it is taken; no key occurs twice in the set
 	Pin   string // [KeyGuards].Pin, to run for each row after the insert
 
+	Strict   bool   // with Keyed, fail if a key is taken
 	KeyIndex string // see [SetRules]
 	Probe    bool   // [KeyGuards].Probe has run for the first row, and must cover the others too
 }
@@ -73,6 +75,22 @@ type Set struct {
 	Names []string
 	// Steps returns the steps that insert rows. They may report no result if all rows are inserted.
 	Steps func(rows SetRows) []driver.Step
+}
+
+// JoinSets returns the set that runs each of sets for the same rows. A later result replaces an earlier one.
+func JoinSets(sets ...*Set) *Set {
+	joined := &Set{Steps: func(rows SetRows) (steps []driver.Step) {
+		for _, set := range sets {
+			steps = append(steps, set.Steps(rows)...)
+			value := rows.Value
+			rows.Value = func(row, param int) any { return value(row, len(set.Names)+param) }
+		}
+		return steps
+	}}
+	for _, set := range sets {
+		joined.Names = append(joined.Names, set.Names...)
+	}
+	return joined
 }
 
 // Getters returns a function for each of Names that reads the parameter from a row's values.
@@ -89,7 +107,7 @@ func (s *Set) Getters() []func(*Values) any {
 const (
 	SetSkipped = -2 // the guard failed, so the row was not inserted
 	SetPartial = -3 // some rows of the set were discarded despite the guard
-	SetMissed  = -5 // the row's key has an unexpected holder, so the row needs its own statements
+	SetMissed  = -5 // the row's key has an unexpected holder, which an insert has locked; the row needs its own statements
 )
 
 // ErrSetPartial is the error of the rows that have the result [SetPartial].
