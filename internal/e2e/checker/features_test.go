@@ -93,6 +93,7 @@ const (
 	ownDeadLetter feature = "the source's own dead-letter queue"
 	longDelays    feature = "delays above the consumer timeout"
 	singleAttempt feature = "an attempt limit of 1"
+	shortJobs     feature = "backlogs of short jobs"
 
 	// These occur only with appOn.
 	inApp        feature = "the app"

@@ -173,6 +173,9 @@ func (w *workload) operations(tight history.Limit) []func() {
 	if w.Config.has(jobBatches) {
 		all = append(all, w.nextBatch, w.nextBatch, w.nextBatch)
 	}
+	if w.Config.has(shortJobs) {
+		all = append(all, w.underShortJobs(w.kill, w.cut, w.pause, w.cancel, func() { w.restart(w.anyProcess) })...)
+	}
 	w.random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	if !w.Config.has(noLimit) { // early, so that most of the run has the new limit
 		all = slices.Insert(all, w.random.IntN(2), func() { w.tighten(tight) })
@@ -527,7 +530,7 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	attemptLimit := 0
 	switch {
 	case !c.routed() || !plain || c.has(singleAttempt):
-	case w.single, s.ID%7 == 5 && w.history.OneStart && !w.simple:
+	case w.single, s.ID%7 == 5 && w.history.OneStart && !w.simple, c.has(shortJobs) && s.ID%shortBacklog == 0:
 		attemptLimit = 1
 	case s.ID%7 == 3:
 		attemptLimit = maxAttempts - 1
