@@ -169,9 +169,9 @@ type Registration struct {
 	// Withdraw does not block and calls no other code. It is nil outside a [Runtime].
 	Withdraw func(*Delivery) bool
 
-	// AttemptLimit returns the attempt limit of a Delivery.Type: its job.MaxAttempts, or else
-	// Options.MaxAttempts. It does not block. It is nil outside a [Runtime].
-	AttemptLimit func(jobType string) int
+	// AttemptLimit returns the attempt limit of a delivery: its own, its job type's or Options.MaxAttempts.
+	// known is false if the handler's router lacks the type. It does not block. It is nil outside a [Runtime].
+	AttemptLimit func(*Delivery) (limit int, known bool)
 }
 
 // Traits are the capabilities of a session. The zero value describes a source with one receiver and

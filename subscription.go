@@ -241,7 +241,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 		sink := &noticeSink{sub: sub}
 		reg.Notify = sink.notify
 		reg.Withdraw = (*Delivery).withdraw
-		reg.AttemptLimit = sub.typeAttemptLimit
+		reg.AttemptLimit = sub.expectedAttemptLimit
 		c, err := openBounded(ctx, sub.source, reg)
 		if err == nil {
 			s := newSession(sub, c)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/settlemq/settle/internal/typed"
@@ -63,9 +64,16 @@ func (sub *Subscription) attemptLimit(d *Delivery) int {
 	return limit
 }
 
-// typeAttemptLimit implements Registration.AttemptLimit.
-func (sub *Subscription) typeAttemptLimit(jobType string) int {
-	return cmp.Or(sub.routes.Limits(jobType).MaxAttempts, sub.options.MaxAttempts)
+// expectedAttemptLimit implements Registration.AttemptLimit. It predicts the limit that a router applies.
+func (sub *Subscription) expectedAttemptLimit(d *Delivery) (limit int, known bool) {
+	ofType := sub.routes.Limits(d.Type)
+	limit = cmp.Or(ofType.MaxAttempts, sub.options.MaxAttempts)
+	if text := d.Headers.Get(typed.HeaderAttemptLimit); text != "" {
+		if own, err := strconv.Atoi(text); err == nil && own > 0 {
+			limit = min(own, cmp.Or(sub.attemptLimit(d), own))
+		}
+	}
+	return limit, !ofType.Unknown
 }
 
 // arrivedOverLimit reports whether d is dead-lettered without reaching the handler. A handler may wrap a

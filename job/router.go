@@ -87,7 +87,7 @@ func (r *Router) limits(name string) typed.Limits {
 	if route := r.route(name); route != nil {
 		return route.limits()
 	}
-	return typed.Limits{}
+	return typed.Limits{Unknown: name != ""}
 }
 
 // dispatch handles d. tx is nil outside a TxRouter.

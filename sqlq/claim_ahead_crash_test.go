@@ -3,6 +3,7 @@ package sqlq_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -94,7 +95,14 @@ func TestClaimAhead_RowWithOneAttemptDoesNotWait(t *testing.T) {
 			"type":  {5, singlePayout, nil},
 			"job":   {5, job.Define[int]("payout"), []job.Option{job.AttemptLimit(1)}},
 		} {
-			c.jobType.Work(job.NewRouter(), func(context.Context, int, *settle.Delivery) error { return nil })
+			router := job.NewRouter()
+			started := make(chan int, 3)
+			blocked, unblock := context.WithTimeout(t.Context(), time.Minute)
+			c.jobType.Work(router, func(_ context.Context, n int, _ *settle.Delivery) error {
+				started <- n
+				<-blocked.Done()
+				return nil
+			})
 			table := aheadTable()
 			table.GroupValue = name
 			q := sqltest.Create(t, db, table)
@@ -102,9 +110,13 @@ func TestClaimAhead_RowWithOneAttemptDoesNotWait(t *testing.T) {
 				_, err := c.jobType.Enqueue(t.Context(), q, n, c.options...)
 				require.NoError(t, err)
 			}
-			consumer := sqltest.Open(t, q, settle.Registration{Prefetch: 5, MaxAttempts: c.queueLimit, DeadLetter: name + ".dead"})
-			assert.Equal(t, []string{"0"}, sqltest.Bodies(sqltest.Receive(t, consumer, 5)), name)
+			stop := sqltest.Serve(t, func(rt *settle.Runtime) {
+				rt.Handle(q, router.Handler(), settle.Options{Workers: 1, Prefetch: 5, MaxAttempts: c.queueLimit, DeadLetter: name + ".dead"})
+			})
+			assert.Zero(t, <-started, name)
 			sqltest.Eventually(t, db, 2, "SELECT count(*) FROM jobs WHERE locked_until IS NULL AND attempt = 1 AND queue = '"+name+"'")
+			unblock()
+			require.NoError(t, stop())
 		}
 	})
 }

@@ -34,6 +34,7 @@ type Routes struct {
 type Limits struct {
 	MaxAttempts int
 	Timeout     time.Duration
+	Unknown     bool // the router lacks the type, so only another process knows its limits
 }
 
 var (
@@ -46,7 +47,7 @@ func NoteRoute(name string, l Limits) {
 	routedMu.Lock()
 	defer routedMu.Unlock()
 	old := Routes{}.Limits(name)
-	routed.Store(name, Limits{max(l.MaxAttempts, old.MaxAttempts), max(l.Timeout, old.Timeout)})
+	routed.Store(name, Limits{MaxAttempts: max(l.MaxAttempts, old.MaxAttempts), Timeout: max(l.Timeout, old.Timeout)})
 }
 
 // Limits returns the limits of a type. A handler that is not a router's may call one, so its limits are

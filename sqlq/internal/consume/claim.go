@@ -23,6 +23,12 @@ import (
 // isolated. They are deferred, and claimed individually after their backoff.
 type claims struct {
 	*core
+	*claimState
+	ahead bool // no worker is idle for these claims; see [prefetcher]
+}
+
+// claimState is shared by the claims for idle workers and the claims ahead.
+type claimState struct {
 	variants  atomic.Pointer[claimStatements]
 	current   func() scope // returns the current scope; see [scope.now]
 	txs       *handlerTxs  // only for leases on a single-writer database
@@ -34,7 +40,7 @@ type claims struct {
 }
 
 func newClaims(c *core) *claims {
-	s := &claims{core: c}
+	s := &claims{core: c, claimState: new(claimState)}
 	s.current = s.scope
 	s.picker = pick.New(pageReader{s}, time.Now)
 	s.useStatements(c.layout, c.stmts)
@@ -121,6 +127,7 @@ func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) 
 		most = backoff.Double(claimTime, database.CallTimeout, int(s.slow.Load())) // all claims may be slow, with no row at fault
 		most = max(most, min(4*s.cursor.scanCost(), database.CallTimeout))         // and a full scan may pass many dead rows
 	}
+	in.ahead = s.ahead
 	began := time.Now()
 	rows, err := s.holder.claim(driver.WithTimeLimit(ctx, most), n, in)
 	if err == nil {
@@ -175,6 +182,7 @@ type scope struct {
 	fresh func() scope
 
 	routine bool // the listed rows are not suspected of blocking a claim
+	ahead   bool // the claim fails with errNeedsWorker unless all of its rows may wait
 }
 
 // now refreshes the scope after a claim waited for a connection or its turn. Rows may have been

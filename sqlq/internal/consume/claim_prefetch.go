@@ -2,6 +2,7 @@ package consume
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -23,11 +24,21 @@ const (
 	// A row may wait for patienceRounds rounds, or for minPatience if that is longer.
 	patienceRounds = 3
 	minPatience    = 50 * time.Millisecond
-	// oneAttemptPause is how long nothing is claimed ahead after a row with an attempt limit of 1. Only a
-	// claim reveals such a row, and a crash before its release would dead-letter it.
-	oneAttemptPause = time.Minute
+	// lateCall is how long Receive and Stop wait for a background call, whose connection may be silent.
+	lateCall = time.Second
+
 	maxPrefetchRows = 512 // per claim, as in a Receive
 )
+
+// errNeedsWorker is the error of a claim ahead that was rolled back because of one of its rows.
+var errNeedsWorker = errors.New("the next row can be claimed only for an idle worker")
+
+// needsWorker reports whether the row must not be claimed ahead. A crash would dead-letter it unstarted if
+// its attempt limit is 1. An interrupted row may crash the process, which would interrupt the waiting rows.
+func (r *row) needsWorker() bool {
+	limit, known := r.attemptLimit()
+	return limit == 1 || !known || r.Crashes > 0
+}
 
 // prefetcher claims rows in the background, and keeps them until Receive asks for them. The runtime never
 // sees a waiting row, so its limits apply as if the row were still in the table.
@@ -35,17 +46,17 @@ const (
 // It is safe for concurrent use. It is nil in a session that never prefetches.
 type prefetcher struct {
 	s       *consumer
+	claims  *claims
 	size    int    // the most rows that may wait
 	changed signal // given when a background call ends
 
-	mu          sync.Mutex // guards the fields below
-	rows        []*row     // waiting, in the order of their claims
-	wanted      int        // rows that running Receive calls have asked for
-	claiming    int        // rows that running claims may return
-	calls       int        // running claims and releases
-	sample      claimSample
-	patience    time.Duration // how long a row may wait; 0 while nothing is claimed ahead
-	pausedUntil time.Time     // see oneAttemptPause
+	mu       sync.Mutex // guards the fields below
+	rows     []*row     // waiting, in the order of their claims
+	wanted   int        // rows that running Receive calls have asked for
+	claiming int        // rows that running claims may return
+	calls    int        // running claims and releases
+	sample   claimSample
+	patience time.Duration // how long a row may wait; 0 while nothing is claimed ahead
 }
 
 // claimSample sums up consecutive claims of a backlog.
@@ -63,7 +74,9 @@ func newPrefetcher(s *consumer) *prefetcher {
 	if size <= 0 || r.MaxCrashes == 0 || r.Batch > 1 || s.layout.ClaimAhead > 0 || s.layout.FIFO || s.transactional || s.queue.DB.OneWriter {
 		return nil
 	}
-	return &prefetcher{s: s, size: size}
+	ahead := *s.claims
+	ahead.ahead = true
+	return &prefetcher{s: s, claims: &ahead, size: size}
 }
 
 // observe decides after each claim of the session whether to claim ahead.
@@ -71,18 +84,14 @@ func (p *prefetcher) observe(rows []*row, asked int, took time.Duration) {
 	if p == nil {
 		return
 	}
-	claims := p.s.claims
-	backlog := len(rows) >= asked || len(rows) > 0 && claims.fair.TakesTurns()
-	unsteady := claims.picker.Excluding() || slices.ContainsFunc(rows, func(r *row) bool { return r.Crashes > 0 })
+	backlog := len(rows) >= asked || len(rows) > 0 && p.claims.fair.TakesTurns()
+	steady := backlog && !p.claims.picker.Excluding() && !slices.ContainsFunc(rows, (*row).needsWorker)
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if slices.ContainsFunc(rows, (*row).HasOneAttempt) {
-		p.pausedUntil = now.Add(oneAttemptPause)
-	}
 	sample := &p.sample
 	switch {
-	case !backlog, unsteady, now.Before(p.pausedUntil):
+	case !steady:
 		p.reset()
 	case sample.began.IsZero():
 		sample.began = now
@@ -125,8 +134,10 @@ func (p *prefetcher) take(ctx context.Context, most int) ([]*row, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.wanted += most
-	p.refill()
-	p.await(ctx, func() bool { return len(p.rows) > 0 || p.calls == 0 })
+	p.await(ctx, func() bool {
+		p.refill()
+		return len(p.rows) > 0 || p.calls == 0
+	})
 	p.wanted -= most
 	if err := stopError(ctx, p.s.stopped); err != nil {
 		return nil, err
@@ -142,7 +153,7 @@ func (p *prefetcher) take(ctx context.Context, most int) ([]*row, error) {
 
 // await blocks until ready reports true or ctx ends. The caller holds mu, which is released during the wait.
 func (p *prefetcher) await(ctx context.Context, ready func() bool) {
-	for !ready() && ctx.Err() == nil {
+	for ctx.Err() == nil && !ready() {
 		changed := p.changed.next()
 		p.mu.Unlock()
 		select {
@@ -156,47 +167,49 @@ func (p *prefetcher) await(ctx context.Context, ready func() bool) {
 // refill starts a claim once half of the rows are missing, because each claim pays for a commit. The caller
 // holds mu.
 func (p *prefetcher) refill() {
-	most := min(p.size, maxPrefetchRows)
 	n := min(p.size+p.wanted-len(p.rows)-p.claiming, p.s.reg.Workers, maxPrefetchRows)
-	if patience := p.patience; patience > 0 && 2*n >= most && p.calls < p.s.traits.Receivers && stopError(p.s.tasks.ctx, p.s.stopped) == nil {
-		p.claiming += n
-		p.start(func(ctx context.Context) { p.claim(ctx, n, patience) })
+	if patience := p.patience; patience > 0 && 2*n >= min(p.size, maxPrefetchRows) && p.calls < p.s.traits.Receivers {
+		p.start(n, func(ctx context.Context) { p.claim(ctx, n, patience) })
 	}
 }
 
-// start runs a call in the background. The caller holds mu.
-func (p *prefetcher) start(call func(context.Context)) {
+// start runs a call in the background that claims up to n rows. A late call no longer counts as running, and
+// ends the prefetching. The caller holds mu.
+func (p *prefetcher) start(n int, call func(context.Context)) {
 	p.calls++
-	p.s.tasks.start(func(ctx context.Context) {
-		call(ctx)
+	p.claiming += n
+	end := func(late bool) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.calls--
-		p.refill()
+		p.claiming -= n
+		if late {
+			p.reset()
+		}
 		p.changed.give()
+	}
+	timer := time.AfterFunc(lateCall, func() { end(true) })
+	p.s.tasks.start(func(ctx context.Context) {
+		call(ctx)
+		if timer.Stop() {
+			end(false)
+		}
 	})
 }
 
 // claim adds up to n waiting rows. A failure ends the prefetching, so Receive repeats the claim and reports it.
 func (p *prefetcher) claim(ctx context.Context, n int, patience time.Duration) {
-	rows, _, err := p.s.claimNext(ctx, n)
-	if err != nil {
-		rows = nil
+	rows, _, err := p.s.claimNext(ctx, p.claims, n)
+	if err != nil || len(rows) == 0 {
+		return
 	}
-	for _, r := range rows {
-		r.prefetched.Store(true)
-	}
-	mayWait := !slices.ContainsFunc(rows, (*row).HasOneAttempt)
-	if mayWait && len(rows) > 0 {
-		rows = p.s.startable(ctx, rows)
-	}
+	rows = p.s.startable(ctx, rows)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.claiming -= n
-	if !mayWait || stopError(ctx, p.s.stopped) != nil {
-		p.release(rows)
+	p.rows = append(p.rows, rows...)
+	if stopError(ctx, p.s.stopped) != nil {
+		p.release()
 	} else if len(rows) > 0 {
-		p.rows = append(p.rows, rows...)
 		last := rows[len(rows)-1]
 		p.s.tasks.after(patience, func(context.Context) { p.releaseIfWaiting(last) })
 	}
@@ -207,36 +220,42 @@ func (p *prefetcher) releaseIfWaiting(r *row) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if slices.Contains(p.rows, r) {
-		p.release(p.rows)
-		p.rows = nil
+		p.release()
 	}
 }
 
-// release stops claiming ahead, returns rows to the table and wakes the other processes. The caller holds mu.
-func (p *prefetcher) release(rows []*row) {
+// release stops claiming ahead, and returns the waiting rows to the table. The caller holds mu.
+func (p *prefetcher) release() {
 	p.reset()
-	if len(rows) == 0 {
-		return
+	rows := p.rows
+	p.rows = nil
+	if len(rows) > 0 {
+		p.start(0, func(ctx context.Context) {
+			p.s.releaseWithheld(ctx, rows)
+			p.s.offerAgain(rows)
+			p.s.sleeper.standby.callHelp()
+		})
 	}
-	p.start(func(ctx context.Context) {
-		p.s.releaseWithheld(ctx, rows)
-		database.WakeQueue(p.s.shared.Shared, p.s.queue.Key, 0)
-		p.s.sleeper.standby.callHelp()
-	})
 }
 
-// stop releases the waiting rows of a stopped session. It waits for the database as long as a Receive would.
+// offerAgain announces rows whose claim ahead was undone, because other claims have skipped them. They keep their
+// turns in a fair queue.
+func (s *session) offerAgain(rows []*row) {
+	for _, r := range rows {
+		s.claims.fair.Returned(r.picked())
+	}
+	database.WakeQueue(s.shared.Shared, s.queue.Key, 0)
+}
+
+// stop releases the waiting rows of a stopped session. Close releases any that remain.
 func (p *prefetcher) stop(ctx context.Context) {
 	if p == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, callGrace)
-	defer cancel()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.release(p.rows)
-	p.rows = nil
-	p.await(ctx, func() bool { return p.calls == 0 }) // Close releases the rest
+	p.release()
+	p.await(ctx, func() bool { return p.calls == 0 })
 }
 
 // releaseWithheld releases rows that the runtime never received, without spending their attempts.

@@ -90,7 +90,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			}
 			continue
 		}
-		rows, began, err := s.claimNext(ctx, most)
+		rows, began, err := s.claimNext(ctx, s.claims, most)
 		if seen == pollUnannounced && len(rows) > 0 {
 			s.shared.noteUnannounced()
 		}
@@ -121,6 +121,9 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			continue
 		}
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeReceiving}) // the database responded with no rows
+		if s.prefetcher.hasRows() {
+			continue
+		}
 		if seen, err = s.idle(ctx, seen != pollEmpty); err != nil {
 			return 0, err
 		}
@@ -139,14 +142,14 @@ func (s *consumer) deliver(ctx context.Context, rows []*row, buf []*settle.Deliv
 
 // claimNext does the chores that are due, claims up to most rows and records the result. began is the start
 // of the claim.
-func (s *consumer) claimNext(ctx context.Context, most int) (rows []*row, began time.Time, err error) {
+func (s *consumer) claimNext(ctx context.Context, by *claims, most int) (rows []*row, began time.Time, err error) {
 	s.expire(ctx)
 	s.convertTimes(ctx)
 	if !s.levels.sufficed.Load() {
 		s.claims.readLevels(ctx)
 	}
 	began = time.Now()
-	rows, err = s.claimAwake(ctx, most)
+	rows, err = s.claimAwake(ctx, by, most)
 	took := time.Since(began)
 	s.levels.sufficed.Store(took < slowScan)
 	s.activity.record(len(rows), most)
@@ -156,7 +159,7 @@ func (s *consumer) claimNext(ctx context.Context, most int) (rows []*row, began 
 }
 
 // claimAwake claims up to most rows, and adapts the next wait to the result.
-func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
+func (s *consumer) claimAwake(ctx context.Context, by *claims, most int) ([]*row, error) {
 	ends, wasIdle := s.lull.claiming()
 	notified := s.sleeper.standby.claiming()
 	s.idleWait.unlessPolling(s.sleeper.clear) // the poller may not have seen the wake-up yet
@@ -165,7 +168,7 @@ func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
 		s.cursor.wantFullScan()
 	}
 	busy := notified && s.sleeper.load().long
-	rows, err := s.claims.claim(ctx, most)
+	rows, err := by.claim(ctx, most)
 	if len(rows) > 0 {
 		more := s.sleeper.standby.won(s.sleeper.load())
 		burst := notified && len(rows) >= most && (most > 1 || more)

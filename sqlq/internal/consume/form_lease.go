@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -47,8 +48,14 @@ func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	call, end := s.admitCall(ctx)
 	defer end()
 	rows, began, err := l.claimRows(call, n, in)
+	if errors.Is(err, errNeedsWorker) {
+		s.offerAgain(rows)
+	}
 	if err != nil {
 		return nil, err
+	}
+	for _, r := range rows {
+		r.prefetched.Store(in.ahead)
 	}
 	s.track(rows, began)
 	return rows, nil
@@ -107,11 +114,11 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *cursor
 	}
 	steps := func() []driver.Step { return stepsOf(false) }
 	switch {
-	case n == 1 && !second && in.Single != nil:
+	case n == 1 && !in.ahead && !second && in.Single != nil:
 		err = l.claimSingle(ctx, stepsOf, &rows)
 		return rows, began, err
-	case s.stmts.ClaimWrite != nil:
-		err = l.claimInTwoSteps(ctx, steps, &rows)
+	case s.stmts.ClaimWrite != nil, in.ahead:
+		err = l.claimInTwoSteps(ctx, steps, in.ahead, &rows)
 		return rows, began, err
 	case s.layout.Statements.Claim == "":
 		err = s.run.batch(ctx, steps)
@@ -185,8 +192,9 @@ func (l *lease) abandon(ctx context.Context, left []*row) error {
 func (l *lease) freed(*row) {}
 
 // claimInTwoSteps locks rows and then marks them, for databases that cannot do both in one
-// statement. It uses one transaction and two round trips.
-func (l *lease) claimInTwoSteps(ctx context.Context, steps func() []driver.Step, rows *[]*row) error {
+// statement. It uses one transaction and two round trips. A claim ahead does so on every database,
+// because it must see its rows before it commits.
+func (l *lease) claimInTwoSteps(ctx context.Context, steps func() []driver.Step, ahead bool, rows *[]*row) error {
 	db := l.s.queue.DB
 	return database.RetryTx(ctx, db, func() error {
 		conn, err := db.DB.Conn(ctx)
@@ -194,7 +202,7 @@ func (l *lease) claimInTwoSteps(ctx context.Context, steps func() []driver.Step,
 			return err
 		}
 		over := driver.Connected(ctx, conn.Cancel)
-		err = l.writeClaim(ctx, conn, steps(), rows)
+		err = l.writeClaim(ctx, conn, steps(), ahead, rows)
 		over()
 		if err != nil && l.s.stmts.Unguard != nil {
 			conn.Kill() // it may hold the guard
@@ -209,7 +217,7 @@ func (l *lease) claimInTwoSteps(ctx context.Context, steps func() []driver.Step,
 	})
 }
 
-func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver.Step, rows *[]*row) error {
+func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver.Step, ahead bool, rows *[]*row) error {
 	s := l.s
 	var guarded any = true
 	if s.stmts.Guard != nil && s.stmts.Unguard != nil {
@@ -222,9 +230,12 @@ func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver
 	if !isTrue(guarded) {
 		return errors.Join(errGuarded, tx.Rollback(ctx))
 	}
+	if ahead && slices.ContainsFunc(*rows, (*row).needsWorker) {
+		return errors.Join(errNeedsWorker, tx.Rollback(ctx))
+	}
 	var last, after []driver.Step
 	marked := int64(len(*rows))
-	if len(*rows) > 0 {
+	if len(*rows) > 0 && s.stmts.ClaimWrite != nil {
 		vs := s.values()
 		vs.Token = (*rows)[0].flight.Fence().Token
 		ids := make([]any, len(*rows))

@@ -3,7 +3,6 @@ package consume
 import (
 	"fmt"
 
-	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -15,16 +14,16 @@ func (r *row) HasLease() bool { return r.sess.span > 0 && r.Attempt > 0 }
 
 // HasOneAttempt implements record.Leased.
 func (r *row) HasOneAttempt() bool {
-	reg := &r.sess.reg
-	switch own := r.Headers.Get(typed.HeaderAttemptLimit); {
-	case reg.MaxAttempts == 1, own == "1":
-		return true
-	case own != "":
-		return false
-	case reg.AttemptLimit != nil:
-		return reg.AttemptLimit(r.Type) == 1
+	limit, _ := r.attemptLimit()
+	return limit == 1
+}
+
+// attemptLimit is [settle.Registration].AttemptLimit, also outside a runtime.
+func (r *row) attemptLimit() (limit int, known bool) {
+	if limitOf := r.sess.reg.AttemptLimit; limitOf != nil {
+		return limitOf(&r.Delivery)
 	}
-	return typed.Routes{}.Limits(r.Type).MaxAttempts == 1
+	return r.sess.reg.MaxAttempts, true
 }
 
 // SyncClaim implements record.Leased. Only SQLite commits its claims without waiting for the disk. A

@@ -135,6 +135,13 @@ func (f *Fair) Claimed(claim Claim, jobs []Job) {
 	}
 }
 
+// Returned gives another turn to a job whose claim was undone. It does not block. f may be nil.
+func (f *Fair) Returned(j Job) {
+	if f != nil {
+		f.deferred.put(j)
+	}
+}
+
 // forget frees the rotations of an empty queue. If a search is running, that is left to its claim.
 func (f *Fair) forget() {
 	select {

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -37,24 +38,29 @@ const (
 var (
 	onceJob    = job.Define[int]("once", job.MaxAttempts(1))
 	patientJob = job.Define[int]("patient", job.MaxAttempts(5))
+	futureJob  = job.Define[int]("future", job.MaxAttempts(1)) // no process handles it
 )
 
 // A farQueue is a queue whose jobs record their starts. The first process is far from the database.
 type farQueue[Q queue] struct {
-	t       *testing.T
-	history *history
-	config  app.Config
-	open    func(far bool) app.DB[Q]
-	queue   Q
-	length  func(n int) time.Duration // of the nth start; concurrent claims can reorder the jobs
-	cut     *atomic.Bool              // disconnects the first process from PostgreSQL
+	t        *testing.T
+	history  *history
+	config   app.Config
+	open     func(far bool) app.DB[Q]
+	queue    Q
+	length   func(n int) time.Duration // of the nth start; concurrent claims can reorder the jobs
+	cut      *atomic.Bool              // disconnects the first process from PostgreSQL
+	fails    func(n int) bool          // whether the nth start fails; may be nil
+	apps     [2]*app.App[Q]            // by process
+	consumed [2]Q                      // by process
+	rowIDs   map[int]string            // by job
 
 	mu     sync.Mutex // guards starts
 	starts []run
 }
 
 func newFarQueue[Q queue](t *testing.T, table sqlq.Table, open func(far bool) app.DB[Q]) *farQueue[Q] {
-	f := &farQueue[Q]{t: t, history: newHistory(t), open: open, cut: new(atomic.Bool)}
+	f := &farQueue[Q]{t: t, history: newHistory(t), open: open, cut: new(atomic.Bool), rowIDs: map[int]string{}}
 	f.config = app.Config{Table: table, Logger: f.history.logger(-1)}
 	f.queue = app.New(open(false), f.config).EnqueueOnly(queueName)
 	f.length = func(n int) time.Duration { return shortJob + time.Duration(n*7%5-2)*time.Millisecond }
@@ -88,6 +94,20 @@ func farPostgres(t *testing.T, o postgres.Options, change func(*sqlq.Table), tes
 	})
 }
 
+// farMySQL runs a test on MySQL.
+func farMySQL(t *testing.T, test func(*testing.T, *farQueue[*mysql.Queue])) {
+	d := newMySQL(t)
+	fakeclock.Test(t, func(t *testing.T) {
+		test(t, newFarQueue(t, sqlq.Jobs("jobs", ""), func(far bool) app.DB[*mysql.Queue] {
+			d := d
+			if far {
+				d.through = func(c net.Conn) net.Conn { return farConn{c} }
+			}
+			return d.open(t, fakeclock.Fault{})
+		}))
+	})
+}
+
 // A cuttableConn sends nothing once cut is set.
 type cuttableConn struct {
 	net.Conn
@@ -104,8 +124,9 @@ func (c cuttableConn) Write(request []byte) (int, error) {
 // enqueue adds the jobs from one number up to another.
 func (f *farQueue[Q]) enqueue(kind *job.Type[int], from, to int, options ...job.Option) {
 	for n := from; n < to; n++ {
-		_, err := kind.Enqueue(f.t.Context(), f.queue, n, options...)
+		id, err := kind.Enqueue(f.t.Context(), f.queue, n, options...)
 		require.NoError(f.t, err)
+		f.rowIDs[n] = id
 	}
 }
 
@@ -114,16 +135,20 @@ func (f *farQueue[Q]) serve(process int, options ...app.Option) (stop func()) {
 	config := f.config
 	config.Logger = f.history.logger(process)
 	a := app.New(f.open(process == 0), config)
+	f.apps[process] = a
 	for _, kind := range []*job.Type[int]{plannedJob, onceJob, patientJob} {
 		kind.Work(a.Router, func(ctx context.Context, n int, d *settle.Delivery) error {
 			f.mu.Lock()
 			f.starts = append(f.starts, run{job: n, process: process, attempt: d.Attempt, began: f.now()})
-			length := f.length(len(f.starts) - 1)
+			nth := len(f.starts) - 1
 			f.mu.Unlock()
-			return sleep(ctx, length)
+			if err := sleep(ctx, f.length(nth)); err != nil || f.fails == nil || !f.fails(nth) {
+				return err
+			}
+			return assert.AnError
 		})
 	}
-	a.Queue(queueName, farWorkers, options...)
+	f.consumed[process] = a.Queue(queueName, farWorkers, options...)
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -173,11 +198,43 @@ func (f *farQueue[Q]) awaitBlocked() {
 	time.Sleep(8 * roundTrip)
 }
 
-// waiting returns how many rows are leased in addition to one per worker.
-func (f *farQueue[Q]) waiting() int {
+func (f *farQueue[Q]) leased() int {
 	depth, err := any(f.queue).(settle.DepthSource).Depth(f.t.Context(), "")
 	require.NoError(f.t, err)
-	return *depth.InWork - farWorkers
+	return *depth.InWork
+}
+
+// waiting returns how many rows are leased in addition to one per worker.
+func (f *farQueue[Q]) waiting() int { return f.leased() - farWorkers }
+
+// holdWaiting returns the jobs that wait in the first process, behind jobs that run until unblock is called.
+func (f *farQueue[Q]) holdWaiting() (jobs []int, unblock func()) {
+	const last = warmUp + farWorkers
+	blocked, unblock := context.WithTimeout(f.t.Context(), blockingJob)
+	f.length = func(n int) time.Duration {
+		if n >= warmUp && n < last {
+			<-blocked.Done()
+			return 0
+		}
+		return shortJob
+	}
+	f.enqueue(plannedJob, 0, last+farWorkers/2)
+	f.serve(0)
+	f.awaitStarts(1)
+	require.ErrorIs(f.t, any(f.consumed[0]).(jobAdmin).Cancel(f.t.Context(), "1000000"), sqlq.ErrNotFound) // a first call reads the catalog
+	f.awaitStarts(last)
+	time.Sleep(3 * roundTrip) // a claim
+	for n := range last + farWorkers/2 {
+		if !f.hasStarted(n) {
+			require.True(f.t, f.isLeased(n), "job %d", n)
+			jobs = append(jobs, n)
+		}
+	}
+	return jobs, unblock
+}
+
+func (f *farQueue[Q]) hasStarted(job int) bool {
+	return slices.ContainsFunc(f.started(), func(r run) bool { return r.job == job })
 }
 
 // assertWorkersBusy checks the pace of a backlog against that of workers that are never idle.
@@ -211,16 +268,7 @@ func TestPrefetch_KeepsWorkersBusy(t *testing.T) {
 		farPostgres(t, postgres.Options{}, nil, func(_ *testing.T, f *farQueue[*postgres.Queue]) { f.assertWorkersBusy(app.FairBy(control.ByKey)) })
 	})
 	t.Run("MySQL", func(t *testing.T) {
-		d := newMySQL(t)
-		fakeclock.Test(t, func(t *testing.T) {
-			newFarQueue(t, sqlq.Jobs("jobs", ""), func(far bool) app.DB[*mysql.Queue] {
-				d := d
-				if far {
-					d.through = func(c net.Conn) net.Conn { return farConn{c} }
-				}
-				return d.open(t, fakeclock.Fault{})
-			}).assertWorkersBusy()
-		})
+		farMySQL(t, func(_ *testing.T, f *farQueue[*mysql.Queue]) { f.assertWorkersBusy() })
 	})
 }
 
@@ -274,7 +322,16 @@ func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 			f.enqueue(plannedJob, 0, last)
 			f.enqueue(plannedJob, last, last+farWorkers, job.AttemptLimit(1))
 		}},
-		"earlier job with one attempt": {enqueue: func(f far) {
+		"type with one attempt, and an invalid limit of the job": {enqueue: func(f far) {
+			f.enqueue(plannedJob, 0, last)
+			f.enqueue(onceJob, last, last+farWorkers, job.Header("x-settle-attempt-limit", "many"))
+		}},
+		"unknown type": {enqueue: func(f far) {
+			f.enqueue(plannedJob, 0, last)
+			f.enqueue(futureJob, last, last+farWorkers)
+			f.enqueue(plannedJob, last+farWorkers, last+farWorkers+1)
+		}},
+		"earlier job with one attempt": {most: farWorkers, enqueue: func(f far) {
 			f.enqueue(onceJob, 0, 1)
 			f.enqueue(plannedJob, 1, last+2*farWorkers)
 		}},
@@ -352,23 +409,180 @@ func TestPrefetch_CrashSpendsNoAttemptOfWaitingJobs(t *testing.T) {
 func TestPrefetch_LetsAnUrgentJobOvertakeTheBacklog(t *testing.T) {
 	t.Parallel()
 	const backlog = warmUp + 50*farWorkers // half a second of work
+	fair := []app.Option{app.FairBy(control.ByKey)}
 	for name, c := range map[string]struct {
 		queue  []app.Option
+		kind   *job.Type[int]
 		job    job.Option
 		within time.Duration
 	}{
-		"priority": {job: job.Priority(5), within: 3 * shortJob},
-		"tenant":   {queue: []app.Option{app.FairBy(control.ByKey)}, job: job.Key("small"), within: 400 * time.Millisecond},
+		"priority":              {nil, plannedJob, job.Priority(5), 3 * shortJob},
+		"priority, one attempt": {nil, onceJob, job.Priority(5), 4 * shortJob},
+		"tenant":                {fair, plannedJob, job.Key("small"), 400 * time.Millisecond},
+		"tenant, one attempt":   {fair, onceJob, job.Key("small"), 400 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 				f.enqueue(plannedJob, 0, backlog, job.Key("import"))
 				f.serve(0, c.queue...)
 				f.awaitStarts(warmUp)
-				f.enqueue(plannedJob, backlog, backlog+1, c.job)
+				f.enqueue(c.kind, backlog, backlog+1, c.job)
 				time.Sleep(c.within)
-				assert.True(t, slices.ContainsFunc(f.started(), func(r run) bool { return r.job == backlog }))
+				assert.True(t, f.hasStarted(backlog))
 			})
 		})
 	}
+}
+
+// A crash at any moment finds no committed claim of such a job.
+func (f *farQueue[Q]) assertOneAttemptJobsStayUnclaimed() {
+	const last = warmUp + farWorkers
+	f.blockAfterWarmUp(shortJob)
+	f.enqueue(plannedJob, 0, last)
+	f.enqueue(onceJob, last, last+farWorkers)
+	f.serve(0)
+	f.awaitStarts(warmUp - farWorkers)
+	for end := f.now() + 10*shortJob; f.now() < end; time.Sleep(roundTrip / 2) {
+		for n := last; n < last+farWorkers; n++ {
+			require.False(f.t, f.isLeased(n), "job %d", n)
+		}
+	}
+	for _, r := range f.awaitStarts(last + farWorkers) {
+		assert.Equal(f.t, 1, r.attempt, "job %d", r.job)
+	}
+}
+
+type jobAdmin interface {
+	Get(context.Context, string) (sqlq.Info, error)
+	Cancel(context.Context, string) error
+}
+
+func (f *farQueue[Q]) isLeased(job int) bool {
+	info, err := any(f.queue).(jobAdmin).Get(f.t.Context(), f.rowIDs[job])
+	require.NoError(f.t, err)
+	return !info.LeasedUntil.IsZero()
+}
+
+func TestPrefetch_NeverCommitsAClaimOfAJobWithOneAttempt(t *testing.T) {
+	t.Parallel()
+	t.Run("PostgreSQL", func(t *testing.T) {
+		farPostgres(t, postgres.Options{}, nil, func(_ *testing.T, f *farQueue[*postgres.Queue]) { f.assertOneAttemptJobsStayUnclaimed() })
+	})
+	t.Run("MySQL", func(t *testing.T) {
+		farMySQL(t, func(_ *testing.T, f *farQueue[*mysql.Queue]) { f.assertOneAttemptJobsStayUnclaimed() })
+	})
+}
+
+func TestPrefetch_DoesNotStartAJobThatItsProcessCancels(t *testing.T) {
+	t.Parallel()
+	for name, blocked := range map[string]time.Duration{"delivered": 0, "released": time.Second} {
+		t.Run(name, func(t *testing.T) {
+			farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+				waiting, unblock := f.holdWaiting()
+				require.NoError(t, f.consumed[0].Cancel(t.Context(), f.rowIDs[waiting[0]]))
+				require.True(t, f.isLeased(waiting[1]), "the others are still waiting")
+				time.Sleep(blocked)
+				unblock()
+				waitUntilEmpty(t, f.queue, time.Second)
+				for i, n := range waiting {
+					assert.Equal(t, i > 0, f.hasStarted(n), "job %d", n)
+				}
+			})
+		})
+	}
+}
+
+func TestPrefetch_DoesNotStartAJobThatExpiresWhileItWaits(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		const expiring, lifetime = 1000, 5 * time.Millisecond
+		f.length = func(int) time.Duration { return 2 * shortJob } // a waiting job outlives its lifetime
+		f.enqueue(plannedJob, 0, 5*warmUp)
+		f.serve(0)
+		f.awaitStarts(warmUp)
+		expiries := map[int]time.Duration{}
+		for n := expiring; n < expiring+2*farWorkers; n++ {
+			left := lifetime * time.Duration(2+n%5)
+			expiries[n] = f.now() + left
+			f.enqueue(plannedJob, n, n+1, job.Priority(5), job.Expires(left))
+			time.Sleep(shortJob)
+		}
+		waitUntilEmpty(t, f.queue, time.Second)
+		for _, r := range f.started() {
+			if r.job >= expiring {
+				assert.LessOrEqual(t, r.began, expiries[r.job]+roundTrip, "job %d", r.job) // the clocks agree within a query
+			}
+		}
+	})
+}
+
+func TestPrefetch_PauseReleasesWaitingJobs(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		waiting, unblock := f.holdWaiting()
+		time.AfterFunc(roundTrip, unblock)
+		sub := f.apps[0].Runtime.Subscriptions()[0]
+		require.NoError(t, sub.Pause(t.Context()))
+		for _, n := range waiting {
+			assert.NoError(t, f.queue.SetPriority(t.Context(), f.rowIDs[n], 1), "job %d is not in flight", n)
+		}
+		time.Sleep(time.Second)
+		assert.False(t, slices.ContainsFunc(waiting, f.hasStarted))
+		sub.Resume()
+		for _, r := range f.awaitStarts(len(f.rowIDs)) {
+			assert.Equal(t, 1, r.attempt, "job %d", r.job)
+		}
+	})
+}
+
+func TestPrefetch_OpenBreakerReleasesWaitingJobs(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		f.fails = func(n int) bool { return n >= warmUp }
+		f.enqueue(plannedJob, 0, 2*warmUp)
+		f.serve(0, app.With(settle.Options{Breaker: settle.Breaker{After: 2}}))
+		f.awaitStarts(warmUp + 1)
+		time.Sleep(time.Second)
+		assert.Less(t, len(f.started()), warmUp+2*farWorkers)
+		assert.LessOrEqual(t, f.leased(), 2, "only those that were received as the breaker opened")
+	})
+}
+
+func TestPrefetch_KeepsTheRate(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		const perSecond, jobs = 500, 3 * warmUp
+		f.enqueue(plannedJob, 0, jobs)
+		f.serve(0, app.With(settle.Options{Rate: settle.Rate{PerSecond: perSecond, Burst: farWorkers}}))
+		starts := f.awaitStarts(jobs)
+		for i := warmUp; i < jobs; i++ { // a second burst may be in a running Receive
+			assert.GreaterOrEqual(t, starts[i].began-starts[i-warmUp].began, (warmUp-2*farWorkers)*time.Second/perSecond)
+		}
+	})
+}
+
+func TestPrefetch_KeepsASharedLimit(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		const limit, jobs = farWorkers - 2, 3 * warmUp
+		f.length = func(int) time.Duration { return shortJob }
+		f.enqueue(plannedJob, 0, jobs)
+		name := f.queue.Place().ControlName()
+		require.NoError(t, app.New(f.open(false), f.config).Control.SetLimit(t.Context(), name, control.Limit{Concurrency: limit}))
+		f.serve(0)
+		starts := f.awaitStarts(jobs)
+		for i := limit; i < jobs; i++ {
+			assert.GreaterOrEqual(t, starts[i].began-starts[i-limit].began, shortJob)
+			assert.Equal(t, 1, starts[i].attempt)
+		}
+	})
+}
+
+// The jobs of a crashed process may crash the next one too.
+func TestPrefetch_LeavesInterruptedJobsToIdleWorkers(t *testing.T) {
+	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+		const last = warmUp + farWorkers
+		f.blockAfterWarmUp(shortJob)
+		f.enqueue(plannedJob, 0, last+farWorkers)
+		sqltest.Exec(t, f.open(false).Database(), "UPDATE jobs SET attempt = 2, locked_until = created_at WHERE id >= "+f.rowIDs[last])
+		f.serve(0)
+		f.awaitBlocked()
+		assert.Zero(t, f.waiting())
+		assert.Equal(t, 1, f.awaitStarts(last + 1)[last].attempt)
+	})
 }
