@@ -199,5 +199,6 @@ func TestSchedule_ReportsAnEntryWhoseLastJobIsADeadLetter(t *testing.T) {
 		i := slices.IndexFunc(symptoms, func(s settle.Symptom) bool { return s.Source == a.Scheduler.Name() })
 		require.GreaterOrEqual(t, i, 0)
 		assert.Contains(t, symptoms[i].Text, `1, such as "Digest". Its last job is a dead letter`)
+		assert.Equal(t, settle.SeverityWarning, symptoms[i].Severity)
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
@@ -48,6 +49,14 @@ func TestStatus_LeadsToTheSchedulesWithProblems(t *testing.T) {
 		status := run("status")
 		assert.Contains(t, status, "schedules -only problems schedules")
 		assert.Contains(t, status, "stored-schedules list -store stored_schedules -only problems")
+		report := decodeAll[struct{ Attention []control.Attention }](t, run("status", "-json"))[0]
+		var severities []settle.Severity
+		for _, a := range report.Attention {
+			if a.Kind == "service" {
+				severities = append(severities, a.Severity)
+			}
+		}
+		assert.Equal(t, []settle.Severity{settle.SeverityWarning, settle.SeverityWarning}, severities, "a dead job wakes nobody")
 		for _, list := range [][]string{{"schedules"}, {"stored-schedules", "list"}} {
 			problems := decodeAll[listedState](t, run(append(list, "-json", "-only", "problems")...))
 			require.Len(t, problems, 1, list)

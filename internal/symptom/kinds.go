@@ -106,6 +106,15 @@ func BatchSeverity(leftOpen bool, pendingMember string) string {
 	return Urgent
 }
 
+// StoreSeverity returns the severity of the problem of a store. It is urgent if a schedule fails or is overdue.
+// A dead or blocking job often concerns one customer, and the job's queue reports whatever is urgent.
+func StoreSeverity(failsOrOverdue bool) string {
+	if failsOrOverdue {
+		return Urgent
+	}
+	return Warning
+}
+
 // StoreText returns the text of the problem of a store whose schedules need attention.
 func StoreText(count int, example string) string {
 	return fmt.Sprintf("Stored schedules that need attention: %d, such as %q.", count, example)

@@ -69,7 +69,7 @@ func (s *Scheduler) reportProblems(ctx context.Context, db *database.Database, l
 		default:
 			found = symptom.Finding{
 				Kind: symptom.Service, Source: s.Name(), Name: symptom.EntriesName(s.Name()), Since: cmp.Or(found.Since, time.Now()),
-				Text: symptom.EntriesText(count, example.Name, example.Blocked),
+				Severity: symptom.Warning, Text: symptom.EntriesText(count, example.Name, example.Blocked),
 			}
 			reporter.Set(found)
 		}

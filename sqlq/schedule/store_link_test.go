@@ -117,6 +117,51 @@ func TestStoreGet_ShowsTheStateOfTheLastJob(t *testing.T) {
 	})
 }
 
+func TestStoreProblems_AreUrgentOnlyIfAScheduleKeepsFailing(t *testing.T) {
+	eachStoreOnFakeClock(t, func(t *testing.T, p *storeProcess) {
+		p.target(sqlq.Jobs("records", "main"))
+		p.put("dead", Every(time.Minute), MissedLast)
+		p.put("retrying", Every(time.Minute), MissedLast, job.Unique("retrying"))
+		p.put("zone", Cron("* * * * *", "UTC"), MissedLast)
+		rt := p.runStore()
+		p.work("graveyard")
+		severitiesAfter := func(d time.Duration) (all []settle.Severity) {
+			elapse(d)
+			for _, s := range rt.Symptoms() {
+				all = append(all, s.Severity)
+			}
+			return all
+		}
+		assert.Equal(t, []settle.Severity{settle.SeverityWarning}, severitiesAfter(5*time.Minute+20*time.Second))
+
+		sqltest.Exec(t, p.db.Database(), "UPDATE stored_schedules SET zone = 'Nowhere' WHERE schedule_name = 'zone'")
+		assert.NotContains(t, severitiesAfter(2*time.Minute), settle.SeverityUrgent, "the failure is new")
+		assert.Equal(t, []settle.Severity{settle.SeverityUrgent}, severitiesAfter(3*time.Minute))
+
+		require.NoError(t, p.Delete(t.Context(), "zone"))
+		assert.Equal(t, []settle.Severity{settle.SeverityWarning}, severitiesAfter(time.Minute))
+	}, sqltest.SQLite)
+}
+
+func TestStoreProblems_PrefersAnOverdueScheduleToADeadJob(t *testing.T) {
+	eachStoreOnFakeClock(t, func(t *testing.T, p *storeProcess) {
+		p.target(sqlq.Jobs("records", "main"))
+		p.put("dead", Every(time.Hour), MissedLast)
+		require.NoError(t, p.RunNow(t.Context(), "dead"))
+		stop := sqltest.Serve(t, func(rt *settle.Runtime) { rt.Add(p.Store) })
+		p.work("graveyard")
+		elapse(10 * time.Second)
+		require.NoError(t, stop())
+		p.put("overdue", Every(time.Second), MissedLast)
+		elapse(2 * time.Minute)
+
+		count, example, err := p.Problems(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, 2, count)
+		assert.Equal(t, "overdue", example.Name)
+	}, sqltest.SQLite)
+}
+
 func TestStoreProblems_FindsDeadLettersWithoutTheJobRecord(t *testing.T) {
 	custom := sqlq.Standard("tasks", "main")
 	custom.ID = "task_id"

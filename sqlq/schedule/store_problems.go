@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,8 +24,9 @@ const maxDeadIDs = 200_000
 var problemColumns = columnsNamed("schedule_name paused run_requested due_at last_error " +
 	"last_job_queue last_job_id job_schema job_table skipped skip_reason key_holder")
 
-// Problems counts the schedules that [need attention], and returns one of them. It also works while no
-// process serves the store. It scans the table, so call it at most every few seconds for a large one.
+// Problems counts the schedules that [need attention], and returns one of them, preferably one that fails
+// or is overdue. It also works while no process serves the store. It scans the table, so call it at most every
+// few seconds for a large one.
 //
 // [need attention]: Stored.NeedsAttention
 func (s *Store) Problems(ctx context.Context) (count int, example Stored, err error) {
@@ -35,7 +37,7 @@ func (s *Store) Problems(ctx context.Context) (count int, example Stored, err er
 }
 
 // problems returns the sorted names with a prefix whose schedules need attention. example is the first that
-// fails, or else the first.
+// fails, or else the first that is overdue, or else the first.
 func (s *Store) problems(ctx context.Context, t *storeTable, ex driver.Execer, prefix string) (names []string, example string, err error) {
 	rows, now, err := s.suspects(ctx, t, ex, prefix)
 	if err != nil {
@@ -48,20 +50,23 @@ func (s *Store) problems(ctx context.Context, t *storeTable, ex driver.Execer, p
 			return nil, "", err
 		}
 	}
+	var failing, overdue, first string
 	for _, r := range rows {
 		state := Stored{Paused: r.paused, RunRequested: r.requested != "", Overdue: r.isLate(now), Err: r.err()}
 		if r.describe(&state, jobs[r.jobTable]); !state.NeedsAttention() {
 			continue
 		}
 		names = append(names, r.name)
-		if example == "" && state.Err != nil {
-			example = r.name
+		switch {
+		case state.Err != nil:
+			failing = cmp.Or(failing, r.name)
+		case state.Overdue:
+			overdue = cmp.Or(overdue, r.name)
+		default:
+			first = cmp.Or(first, r.name)
 		}
 	}
-	if example == "" && len(names) > 0 {
-		example = names[0]
-	}
-	return names, example, nil
+	return names, cmp.Or(failing, overdue, first), nil
 }
 
 // isLate reports whether no worker has claimed the row for more than a minute since it became due.

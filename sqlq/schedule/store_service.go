@@ -259,6 +259,8 @@ func (w *storeWorker) retryFailed(ctx context.Context) {
 // reportProblems passes the schedules that need attention to the runtime as one finding, until ctx ends.
 func (w *storeWorker) reportProblems(ctx context.Context) {
 	var check outage.Check
+	// Each severity has its own start, so that an old warning does not make a brief failure urgent.
+	since := make(map[string]time.Time)
 	reporter := symptom.NewReporter(ctx)
 	defer reporter.Set()
 	for pause := storeCheck; ctxtime.Sleep(ctx, pause); {
@@ -271,9 +273,18 @@ func (w *storeWorker) reportProblems(ctx context.Context) {
 		switch {
 		case err != nil: // the last finding stays
 		case count == 0:
+			clear(since)
 			reporter.Set()
 		default:
-			reporter.Result(w.Name(), symptom.StoreText(count, example.Name), cmp.Or(example.Problem(), errors.New("it has just changed")))
+			severity := symptom.StoreSeverity(example.Err != nil || example.Overdue)
+			if severity != symptom.Urgent {
+				delete(since, symptom.Urgent)
+			}
+			since[severity] = cmp.Or(since[severity], time.Now())
+			reporter.Set(symptom.Finding{
+				Kind: symptom.Service, Severity: severity, Source: w.Name(), Since: since[severity],
+				Text: symptom.StoreText(count, example.Name), Err: cmp.Or(example.Problem(), errors.New("it has just changed")),
+			})
 		}
 	}
 }

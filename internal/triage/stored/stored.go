@@ -5,6 +5,7 @@ package stored
 import (
 	"context"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -18,6 +19,7 @@ func Problems(ctx context.Context, store *schedule.Store) ([]control.Attention, 
 		return nil, err
 	}
 	a := control.Attention{Kind: symptom.Service, Name: store.Name(), Text: symptom.StoreText(n, example.Name)}
+	a.Severity = settle.Severity(symptom.StoreSeverity(example.Err != nil || example.Overdue))
 	if example.Overdue && example.Err == nil {
 		a.Text += " Check that a worker runs the store."
 	} else if problem := example.Problem(); problem != nil {
