@@ -81,7 +81,12 @@ func mayRejectIDs(db *database.Database, err error) bool {
 }
 
 // commit runs the transaction of publish. If queue is not empty, it asks the queue of that name for receipts.
-func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs []settle.Message, queue string) (result publication, err error) {
+func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs []settle.Message, queue string) (publication, error) {
+	return r.commitIf(ctx, to, changes, msgs, queue, func(publication) error { return nil })
+}
+
+// commitIf is like commit, but rolls back if check rejects the result.
+func (r *runner) commitIf(ctx context.Context, to Target, changes []change, msgs []settle.Message, queue string, check func(publication) error) (result publication, err error) {
 	if located, ok := to.(interface{ Place() settle.Place }); ok {
 		ctx = database.Line(r.table.DB).As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
 	}
@@ -106,6 +111,9 @@ func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs [
 			if result = (publication{int(report.Skips.Load()), report.Receipts}); err != nil {
 				return err
 			}
+		}
+		if err := check(result); err != nil {
+			return err
 		}
 		return r.writeAfterwards(ctx, ex, changes, result)
 	})

@@ -28,8 +28,23 @@ const (
 
 func startID(e *Entry) string { return startPrefix + escape(e.Name) }
 
+// startAttempt is the progress of an entry's run at start within one poll.
+type startAttempt struct {
+	msgs    []settle.Message // nil until Message has returned
+	grouped *startOutcome    // nil unless a group has committed the run
+}
+
+// startMessages returns the message of the run at start. It calls Message once per poll.
+func (p *entryState) startMessages(now time.Time) (_ []settle.Message, err error) {
+	if p.attempt.msgs == nil {
+		p.attempt.msgs, err = p.messages([]time.Time{now})
+	}
+	return p.attempt.msgs, err
+}
+
 // runOnStart publishes the entry's run at start, unless this process or another has done so.
 func (r *runner) runOnStart(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) error {
+	defer func() { p.attempt = startAttempt{} }()
 	if !p.RunOnStart || p.ranOnStart {
 		return nil
 	}
@@ -62,7 +77,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 		_, err := r.publish(ctx, p, p.To, changes, nil)
 		return err
 	}
-	msgs, err := p.messages([]time.Time{now})
+	msgs, err := p.startMessages(now)
 	if err != nil {
 		return err
 	}
@@ -75,9 +90,17 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if err != nil {
 		return err
 	}
-	p.To.Wake()
-	if result.skipped == 0 { // restarts would otherwise displace the runs that have a job
+	group := p.attempt.grouped
+	if group == nil || group.skipped > 0 { // otherwise the group has woken the queue
+		p.To.Wake()
+	}
+	if result.skipped > 0 { // restarts would otherwise displace the runs that have a job
+		return nil
+	}
+	if group == nil || !group.marked {
 		r.markExtraRun(ctx, p, rows, now)
+	}
+	if group == nil || !group.recorded {
 		r.recordRuns(ctx, p, rows, result.runs(msgs, TriggerStart, now))
 	}
 	return nil
@@ -103,7 +126,13 @@ func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []c
 		return r.publish(ctx, p, to, changes, []settle.Message{m})
 	}
 	keyed := r.withStartKey(p, m)
-	result, keyErr := r.publish(ctx, p, to, changes, []settle.Message{keyed})
+	var result publication
+	var keyErr error
+	if group := p.attempt.grouped; group != nil {
+		result = group.publication
+	} else {
+		result, keyErr = r.publish(ctx, p, to, changes, []settle.Message{keyed})
+	}
 	if !r.mayRejectKey(keyErr, p.failed) {
 		if keyErr != nil || result.skipped == 0 {
 			return result, keyErr

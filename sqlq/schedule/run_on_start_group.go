@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"context"
+	"errors"
 	"reflect"
 	"slices"
 	"strings"
@@ -16,9 +17,9 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/gather"
 )
 
-// This file publishes the runs at start of one queue in one transaction. That covers only the usual case.
-// After anything else, such as a duplicate or another process's start, it rolls back, and each entry runs
-// alone and reports its own errors.
+// This file lets the runs at start of one queue share a transaction. It replaces only the first try of
+// publishStartJob, and each entry then continues with its own result. If the transaction fails, as it does
+// after another process's start, each entry makes that try alone and reports its own errors.
 
 // maxGroupedStarts is the most entries of that transaction.
 const maxGroupedStarts = 64
@@ -31,9 +32,13 @@ type groupedStart struct {
 	changes []change
 	message settle.Message
 	table   string // the tableDigest of its target
+	outcome startOutcome
+}
 
-	runs             []Run
-	marked, recorded bool // its last run, and its runs
+// startOutcome is what a committed group has done for one entry.
+type startOutcome struct {
+	publication
+	marked, recorded bool // it has also written the entry's last run, and its run row
 }
 
 // groupableStarts returns the entries that have a run at start to try, and share their queue with another.
@@ -54,11 +59,12 @@ func groupableStarts(entries []*entryState) map[*entryState]bool {
 	return groupable
 }
 
-// startInGroup tries to publish the entry's run at start together with others. The caller holds no token.
+// startInGroup tries to publish the entry's run at start together with others, and leaves the result in
+// p.attempt. The caller holds no token. The wait for the group does not count towards callTimeout.
 func (r *runner) startInGroup(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) {
 	var s *groupedStart
 	r.tokens <- struct{}{}
-	_ = r.callEntry(ctx, p, func(ctx context.Context) error {
+	_ = r.callEntry(ctx, p, func(ctx context.Context) error { // pollEntry reports a panic
 		s = r.planStart(ctx, p, rows, now)
 		return nil
 	})
@@ -74,34 +80,29 @@ func (r *runner) startInGroup(ctx context.Context, p *entryState, rows map[strin
 		},
 		Grace: func() time.Duration { return 0 },
 	}
-	if s == nil || r.starts.Do(ctx, p.To, s, work) != nil {
-		return
-	}
-	p.ranOnStart = true
-	if !s.marked {
-		r.markExtraRun(ctx, p, rows, now)
-	}
-	if !s.recorded {
-		r.recordRuns(ctx, p, rows, s.runs)
+	if s != nil && r.starts.Do(ctx, p.To, s, work) == nil {
+		p.attempt.grouped = &s.outcome
 	}
 }
 
-// planStart returns nil unless the entry's run at start is the usual case of publishStart.
+// planStart returns nil unless publishStart would publish a message with the scheduler's key.
 func (r *runner) planStart(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) *groupedStart {
 	known, exists := rows[startID(&p.Entry)]
 	if !exists || p.removed.Load() || isPaused(rows, p.id) || p.servedBy(known, now) || p.hasDueInstant(rows, now) {
 		return nil
 	}
-	msgs, err := p.messages([]time.Time{now})
-	if err != nil || msgs[0].Unique != (settle.Unique{}) || r.findTarget(ctx, p) != nil {
+	msgs, err := p.startMessages(now)
+	if err != nil || msgs[0].Unique != (settle.Unique{}) || r.findTarget(ctx, p) != nil || p.target == "" {
 		return nil
 	}
-	m := r.withStartKey(p, msgs[0])
-	m.Unique.Tell = true
-	return &groupedStart{entryState: p, rows: rows, now: now, changes: p.startChanges(rows, known, now), message: m, table: tableDigest(p.target)}
+	return &groupedStart{
+		entryState: p, rows: rows, now: now, changes: p.startChanges(rows, known, now), message: r.withStartKey(p, msgs[0]), table: tableDigest(p.target),
+	}
 }
 
-// publishStarts publishes all of the runs or none.
+var errUnknownDuplicate = errors.New("the queue does not report which messages were duplicates")
+
+// publishStarts commits the runs of all entries or of none, and sets their outcomes.
 func (r *runner) publishStarts(ctx context.Context, all []*groupedStart) error {
 	slices.SortFunc(all, func(a, b *groupedStart) int { return strings.Compare(a.Name, b.Name) }) // the order of their locks
 	var changes []change
@@ -111,20 +112,38 @@ func (r *runner) publishStarts(ctx context.Context, all []*groupedStart) error {
 		msgs = append(msgs, s.message)
 	}
 	to := all[0].To
-	result, err := r.commit(r.scheduled(ctx, all[0].entryState), startTarget{to}, changes, msgs, to.(sqlq.Queue).Name())
+	result, err := r.commitIf(r.scheduled(ctx, all[0].entryState), startTarget{to}, changes, msgs, to.(sqlq.Queue).Name(), func(result publication) error {
+		unknown := result.skipped
+		for i := range all {
+			unknown -= result.of(i).skipped
+		}
+		if unknown != 0 {
+			return errUnknownDuplicate
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
 	to.Wake()
 	for i, s := range all {
-		s.runs = publication{receipts: result.receipts[i : i+1]}.runs(msgs[i:], TriggerStart, s.now)
+		s.outcome.publication = result.of(i)
 	}
 	if r.recordStarts(ctx, all) != nil {
 		for _, s := range all {
-			s.marked, s.recorded = false, false
+			s.outcome.marked, s.outcome.recorded = false, false
 		}
 	}
 	return nil
+}
+
+// of returns the part of a publication with receipts that concerns one message.
+func (result publication) of(i int) publication {
+	own := publication{receipts: result.receipts[i : i+1]}
+	if own.receipts[0].Duplicate {
+		own.skipped = 1
+	}
+	return own
 }
 
 // recordStarts makes the first try of markExtraRun and recordRuns for all entries in one transaction.
@@ -137,14 +156,20 @@ func (r *runner) recordStarts(ctx context.Context, all []*groupedStart) error {
 		return err
 	}
 	for _, s := range all {
-		err := replace(lastRow(s.Name), lastRow(s.Name), s.now, &s.marked)
-		if err == nil && len(s.runs) > 0 {
+		if s.outcome.skipped > 0 {
+			continue
+		}
+		err := replace(lastRow(s.Name), lastRow(s.Name), s.now, &s.outcome.marked)
+		if runs := s.outcome.runs([]settle.Message{s.message}, TriggerStart, s.now); err == nil && len(runs) > 0 {
 			old := readRunRow(s.rows, s.Name)
-			err = replace(old.id, old.with(s.Name, s.table, s.runs), s.now, &s.recorded)
+			err = replace(old.id, old.with(s.Name, s.table, runs), s.now, &s.outcome.recorded)
 		}
 		if err != nil {
 			return err
 		}
+	}
+	if len(steps) == 0 {
+		return nil
 	}
 	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
 	defer end()

@@ -56,8 +56,8 @@ type runner struct {
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed, ranOnStart, withoutIDs, target and the errorThrottle. Name, id, suffix and startedAt are final
-// once it has been polled.
+// parsed, ranOnStart, attempt, withoutIDs, target and the errorThrottle. Name, id, suffix and startedAt are
+// final once it has been polled.
 type entryState struct {
 	Entry
 	id     string          // the key of its row
@@ -72,6 +72,7 @@ type entryState struct {
 
 	startedAt  time.Time      // the database's time at its first poll
 	ranOnStart bool           // its run at start was published, by any process
+	attempt    startAttempt   // at that run
 	skips      throttle.Keyed // its instants that were skipped as duplicates
 	withoutIDs bool           // its table accepts only publishes that read no row ids
 
