@@ -60,7 +60,7 @@ func (q *Queue) prepare(ctx context.Context, db Execer, keys bool) (*inserts, er
 	}
 	in := q.prepared(keys)
 	if in == nil {
-		defer q.loading.Join(ctx, q.db, db)()
+		defer q.loading.Join(ctx, q.db, db, func() bool { return q.prepared(keys) != nil })()
 		in = q.prepared(keys)
 	}
 	if in != nil && in.layout.Serves(ctx, db) {

@@ -150,7 +150,7 @@ func (q *Queue) messages(ctx context.Context, ex driver.Execer, deadLetter strin
 	}
 	known := q.cached.Load()
 	if known == nil && deadLetter == "" {
-		defer q.loading.Join(ctx, q.db, ex)()
+		defer q.loading.Join(ctx, q.db, ex, func() bool { return q.cached.Load() != nil })()
 		known = q.cached.Load()
 	}
 	if known != nil && deadLetter == "" && known.l.Serves(ctx, ex) {

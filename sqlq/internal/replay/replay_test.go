@@ -39,3 +39,40 @@ func TestGroup_SharesOnlySuccessfulOverlappingCalls(t *testing.T) {
 		})
 	}
 }
+
+func TestOnly_SendsNoQuery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var g Group
+		var sent atomic.Int64
+		read := func(query string) func(context.Context) error {
+			return func(ctx context.Context) error {
+				return Check(ctx, query, func() error {
+					sent.Add(1)
+					time.Sleep(time.Second)
+					return nil
+				})
+			}
+		}
+		var calls sync.WaitGroup
+		calls.Go(func() {
+			assert.NoError(t, g.Do(t.Context(), "jobs", func(ctx context.Context) error {
+				sufficed, _ := Only(ctx, read("shared"))
+				assert.False(t, sufficed, "the first call has nothing to reuse")
+				return read("shared")(ctx)
+			}))
+		})
+		synctest.Wait()
+		assert.NoError(t, g.Do(t.Context(), "jobs", func(ctx context.Context) error {
+			sufficed, _ := Only(ctx, func(ctx context.Context) error {
+				_ = read("own")(ctx)
+				return nil
+			})
+			assert.False(t, sufficed, "even if the check ignores the error")
+			sufficed, err := Only(ctx, read("shared"))
+			assert.True(t, sufficed)
+			return err
+		}))
+		calls.Wait()
+		assert.EqualValues(t, 1, sent.Load())
+	})
+}
