@@ -21,8 +21,13 @@ import (
 // publishStartJob, and each entry then continues with its own result. If the transaction fails, as it does
 // after another process's start, each entry makes that try alone and reports its own errors.
 
-// maxGroupedStarts is the most entries of that transaction.
-const maxGroupedStarts = 64
+const (
+	// maxGroupedStarts is the most entries of that transaction.
+	maxGroupedStarts = 64
+	// maxStartGroups is the number of concurrent transactions. Each makes its queue claim and settle a burst
+	// of jobs, so with maxConcurrent of them a start would open more connections than single runs do.
+	maxStartGroups = 2
+)
 
 // groupedStart is an entry's part of the transaction.
 type groupedStart struct {
@@ -72,8 +77,12 @@ func (r *runner) startInGroup(ctx context.Context, p *entryState, rows map[strin
 	work := gather.Work[*groupedStart]{
 		Most: maxGroupedStarts,
 		Enter: func(ctx context.Context) (context.Context, func()) {
+			r.groups <- struct{}{}
 			r.tokens <- struct{}{}
-			return ctx, func() { <-r.tokens }
+			return ctx, func() {
+				<-r.tokens
+				<-r.groups
+			}
 		},
 		Batch: func(ctx context.Context, all []*groupedStart) error {
 			return r.callEntry(ctx, all[0].entryState, func(ctx context.Context) error { return r.publishStarts(ctx, all) })

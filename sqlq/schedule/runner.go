@@ -43,6 +43,7 @@ type runner struct {
 	// later polls skip them.
 	pollWait   time.Duration
 	tokens     chan struct{}  // a semaphore for running entries
+	groups     chan struct{}  // a semaphore for the workers of starts, each of which also takes a token
 	goroutines sync.WaitGroup // the goroutines of running entries
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks

@@ -136,7 +136,7 @@ func (s *Scheduler) settingsWith(entries []Entry) (*runner, error) {
 	r := &runner{
 		Table: cmp.Or(s.Table, defaultTable), StartTimeout: cmp.Or(s.StartTimeout, defaultStart), Logger: logs.OrInherited(s.Logger),
 		mu: &s.mu, samples: &s.samples, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait,
-		tokens: make(chan struct{}, maxConcurrent), wake: make(chan struct{}, 1), report: func(error) {},
+		tokens: make(chan struct{}, maxConcurrent), groups: make(chan struct{}, maxStartGroups), wake: make(chan struct{}, 1), report: func(error) {},
 	}
 	r.table = table.Table{Schema: s.TableSchema, Name: r.Table, Source: s.Name(), Kind: "schedule", Columns: []string{"entry", "last_at"}}
 	refuse := func(setting, reason, fix string) (*runner, error) {
