@@ -34,16 +34,21 @@ func onDistantServer(t *testing.T, kind string, roundTrip time.Duration, test fu
 		})
 		return
 	}
-	proxy := faults.ProxyDatabase(t, sqltest.NewDatabase(t, kind)) // its reads would stop the fake clock
-	var taken int
-	proxy.Slow(faults.Slowness{Delay: time.Nanosecond})
-	synctest.Test(t, func(t *testing.T) {
+	behindProxy(t, kind, func(t *testing.T, proxy *faults.Database) {
+		var taken int
 		test(t, openDistant(t, kind, proxy.URL(), roundTrip), func() int {
 			before := taken
 			taken = proxy.Load().Statements
 			return taken - before
 		})
 	})
+}
+
+// behindProxy runs a test on the fake clock, with a proxy for a new database of a server.
+func behindProxy(t *testing.T, kind string, test func(*testing.T, *faults.Database)) {
+	proxy := faults.ProxyDatabase(t, sqltest.NewDatabase(t, kind)) // its reads would stop the fake clock
+	proxy.Slow(faults.Slowness{Delay: time.Nanosecond})
+	synctest.Test(t, func(t *testing.T) { test(t, proxy) })
 }
 
 func openDistant(t *testing.T, kind, dsn string, roundTrip time.Duration) *engine.Database {
