@@ -140,11 +140,37 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 // begins no further queue once its time is up or that cursor is full.
 func (h *handler) searchLists(ctx context.Context, search address, queues []queue, states []sqlq.JobState, from searchCursor) ([]matches, searchCursor) {
 	limits := h.attemptLimits(ctx)
-	lists := make([]matches, len(queues)*len(states))
+	scans := scansOf(search, queues, states)
+	lists := make([]matches, len(queues)*len(states)+len(scans))
 	var mu sync.Mutex // guards next
 	var next searchCursor
 	slots := make(chan struct{}, parallelCounts)
 	var asking sync.WaitGroup
+	ask := func(list int, key string, find func() matches) {
+		slots <- struct{}{}
+		asking.Go(func() {
+			defer func() { <-slots }()
+			m := find()
+			lists[list] = m
+			if m.stopped {
+				mu.Lock()
+				defer mu.Unlock()
+				next.stop(key, m.next)
+			}
+		})
+	}
+	completedOf := func(queue int) *matches { return &lists[queue*len(states)+slices.Index(states, sqlq.JobCompleted)] }
+	isScanned := make([]bool, len(queues))
+	for j, scan := range scans {
+		for _, i := range scan.queues {
+			isScanned[i] = true
+		}
+		at := search
+		var resumes bool
+		if at.After, resumes = from.Stopped[scan.key]; resumes || from.isStart() {
+			ask(len(queues)*len(states)+j, scan.key, func() matches { return h.scanMatches(ctx, at, queues, scan, limits, completedOf) })
+		}
+	}
 	for i, q := range queues {
 		mu.Lock()
 		begins := from.hasNotBegun(q)
@@ -158,20 +184,9 @@ func (h *handler) searchLists(ctx context.Context, search address, queues []queu
 			at.Source = q.Key
 			at.State = string(state)
 			var resumes bool
-			if at.After, resumes = from.Stopped[listKey(at)]; !begins && !resumes {
-				continue
+			if at.After, resumes = from.Stopped[listKey(at)]; (begins || resumes) && (state != sqlq.JobCompleted || !isScanned[i]) {
+				ask(i*len(states)+j, listKey(at), func() matches { return h.findMatches(ctx, q, at, matchesShown, limits) })
 			}
-			slots <- struct{}{}
-			asking.Go(func() {
-				defer func() { <-slots }()
-				m := h.findMatches(ctx, q, at, matchesShown, limits)
-				lists[i*len(states)+j] = m
-				if m.stopped {
-					mu.Lock()
-					defer mu.Unlock()
-					next.stop(at, m.next)
-				}
-			})
 		}
 	}
 	asking.Wait()
@@ -202,13 +217,17 @@ func (p *searchPage) add(lists []matches) {
 	}
 }
 
+// newMatches returns the empty result of the list at.
+func newMatches(q queue, at address) matches {
+	return matches{table: table{TimeTitle: timeTitle(at.State)}, Label: q.Label, State: at.State, Address: at.list().String()}
+}
+
 // findMatches returns up to n jobs of the list at.
 func (h *handler) findMatches(ctx context.Context, q queue, at address, n int, limits attemptLimits) matches {
-	m := matches{Label: q.Label, State: at.State, Address: at.list().String()}
+	m := newMatches(q, at)
 	if m.err = q.checkScope(address{Schedule: at.Schedule, Stored: at.Stored}); m.err != nil {
 		return m
 	}
-	m.TimeTitle = timeTitle(at.State)
 	query := sqlq.JobQuery{JobFilter: at.jobFilter(), After: at.After, Limit: n, Preview: previewSize, Timeout: scanTime}
 	query.DeadLetter = q.deadLetter
 	page, err := q.jobs.Jobs(ctx, query)

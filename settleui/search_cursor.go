@@ -13,7 +13,7 @@ const maxCursorBytes = 2000
 // searchCursor is the position of a search in all of its lists. Queues are begun in the order of their
 // keys, so its size does not grow with their number.
 type searchCursor struct {
-	// Stopped has the cursor of each list that was begun but not finished, by listKey.
+	// Stopped has the cursor of each list that was begun but not finished, by listKey, and of each such tableScan.
 	Stopped map[string]string `json:"s,omitempty"`
 	// Rest is the lowest key of the queues that were not begun, or nil if all were.
 	Rest *string `json:"r,omitempty"`
@@ -42,6 +42,8 @@ func (c *searchCursor) String() string {
 
 func (c *searchCursor) isEnd() bool { return len(c.Stopped) == 0 && c.Rest == nil }
 
+func (c *searchCursor) isStart() bool { return c.Rest != nil && *c.Rest == "" }
+
 func (c *searchCursor) isFull() bool { return c.bytes >= maxCursorBytes }
 
 func (c *searchCursor) hasNotBegun(q queue) bool { return c.Rest != nil && q.Key >= *c.Rest }
@@ -53,11 +55,11 @@ func (c *searchCursor) postpone(q queue) {
 	}
 }
 
-// stop records where a list continues.
-func (c *searchCursor) stop(list address, after string) {
+// stop records where a list or a scan continues.
+func (c *searchCursor) stop(key, after string) {
 	if c.Stopped == nil {
 		c.Stopped = make(map[string]string)
 	}
-	c.Stopped[listKey(list)] = after
-	c.bytes += len(listKey(list)) + len(after)
+	c.Stopped[key] = after
+	c.bytes += len(key) + len(after)
 }

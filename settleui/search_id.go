@@ -48,10 +48,15 @@ func newIDLookup(id string) *idLookup {
 	return &idLookup{id: id, until: time.Now().Add(lookUpTime), tables: make(map[tableKey]idResult)}
 }
 
-// tableKey identifies a table, and the columns that a look-up reads.
+// tableKey identifies a table, and the columns that a search reads.
 type tableKey struct {
-	db                               *engine.Database
-	schema, name, id, group, headers string
+	db           *engine.Database
+	schema, name string
+	columns      [10]string
+}
+
+func keyOfTable(db *engine.Database, t sqlq.Table) tableKey {
+	return tableKey{db, t.Schema, t.Name, [...]string{t.ID, t.Group, t.Headers, t.Payload, t.ProcessedAt, t.Key, t.Unique, t.Cause, t.Attempt, t.FinalState}}
 }
 
 type idResult struct {
@@ -64,8 +69,7 @@ func (l *idLookup) in(ctx context.Context, jobs sqlq.Browser) idResult {
 	if !ok {
 		return idResult{}
 	}
-	t := jobs.Table()
-	key := tableKey{finder.Database(), t.Schema, t.Name, t.ID, t.Group, t.Headers}
+	key := keyOfTable(finder.Database(), jobs.Table())
 	result, known := l.tables[key]
 	if !known {
 		ctx, cancel := context.WithDeadline(ctx, l.until)

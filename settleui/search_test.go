@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -12,9 +14,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -98,5 +102,63 @@ func TestCauses_GroupRetryingJobsAndShowEachTypesAttemptLimit(t *testing.T) {
 		assert.Contains(t, similar.text(), "timeout 1 of 3")
 		assert.Contains(t, causes.follow("#1").text(), "Attempts 1 of 25")
 		assert.NotContains(t, similar.follow("By cause").text(), "no stock")
+	})
+}
+
+// scannedTable counts the lists of completed jobs. With step, each call of a scan stops after one match.
+type scannedTable struct {
+	*engine.Queue
+	lists *atomic.Int64
+	step  bool
+}
+
+func (s scannedTable) WithQueue(name string) sqlq.Browser {
+	return scannedTable{s.Queue.WithQueue(name).(*engine.Queue), s.lists, s.step}
+}
+
+func (s scannedTable) Jobs(ctx context.Context, q sqlq.JobQuery) (sqlq.JobPage, error) {
+	if q.State == sqlq.JobCompleted {
+		s.lists.Add(1)
+	}
+	return s.Queue.Jobs(ctx, q)
+}
+
+func (s scannedTable) TableJobs() action.Reader {
+	if s.step {
+		return steppingReader{s.Queue.TableJobs()}
+	}
+	return s.Queue.TableJobs()
+}
+
+type steppingReader struct{ action.Reader }
+
+func (r steppingReader) Search(ctx context.Context, q sqlq.JobQuery, sections []action.Section, isPart bool) (sqlq.JobPage, []int, error) {
+	q.Limit = 1
+	page, in, err := r.Reader.Search(ctx, q, sections, isPart)
+	page.Stopped = page.Next != ""
+	return page, in, err
+}
+
+func TestSearch_ScansTheCompletedJobsOfAllQueuesTogether(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		d.publish(1, settle.Message{To: "invoices", Key: "ann", Body: []byte("oldest hit")})
+		d.publish(1, settle.Message{To: "refunds", Key: "ann", Body: []byte("second hit")})
+		d.publish(250, settle.Message{Body: []byte("common hit")})
+		_, err := d.emails.Database().DB.Exec(t.Context(), "UPDATE jobs SET processed_at = 1")
+		require.NoError(t, err)
+		table := scannedTable{Queue: d.emails.Queue, lists: new(atomic.Int64)}
+		found := d.standalone(settleui.Options{Tables: []sqlq.Browser{table}}).open("?view=search&text=hit")
+		assert.Regexp(t, "jobs/emails completed Show all matches .* jobs/invoices completed Open the list .* oldest hit .*refunds", found.text())
+		assert.Equal(t, 10, strings.Count(found.text(), "common hit"))
+		assert.NotContains(t, found.text(), "Continue the search")
+		assert.Zero(t, table.lists.Load())
+		assert.Contains(t, found.follow("Open the list").text(), "oldest hit")
+
+		table.step = true
+		first := d.standalone(settleui.Options{Tables: []sqlq.Browser{table}}).open("?view=search&key=ann")
+		assert.Regexp(t, "second hit .* The search stopped early", first.text())
+		rest := first.follow("Continue the search").text()
+		assert.Contains(t, rest, "oldest hit")
+		assert.NotContains(t, rest, "second hit")
 	})
 }

@@ -105,9 +105,9 @@ type jobQueue struct {
 	*sqlBackend
 	name, deadLetter string
 	groups           action.Groups
-	isDeadGroup      bool          // it has only dead letters and completed rows
-	wholeTable       action.Reader // set if the command covers most queues of the table
-	hint             argumentHint  // set by listJobs
+	isDeadGroup      bool         // it has only dead letters and completed rows
+	scan             tableScan    // zero if the command selects one queue
+	hint             argumentHint // set by listJobs
 
 	// Set by loadAttemptLimits.
 	fleet       control.Fleet
@@ -174,9 +174,10 @@ func (s *shell) openJobQueues(ctx context.Context, deadLetter string) (queues []
 		return nil, nil, err
 	}
 	queues = in.open(b, s.listedQueues(in)...)
-	if unpaired := slices.DeleteFunc(slices.Clone(in.listed), func(e action.Entry) bool { return e.IsPaired }); 2*len(queues) > len(unpaired) {
+	unpaired := slices.DeleteFunc(slices.Clone(in.listed), func(e action.Entry) bool { return e.IsPaired })
+	if isPart := len(queues) < len(unpaired); len(queues) > 1 || !isPart {
 		for _, q := range queues {
-			q.wholeTable = action.ReaderOf(b)
+			q.scan = tableScan{action.ReaderOf(b), isPart}
 		}
 	}
 	return queues, in.close, nil
@@ -323,7 +324,7 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 		return "", err
 	}
 	isSearch := sel.searches() || sel.CauseID != ""
-	if isSearch && queues[0].wholeTable != nil {
+	if isSearch && queues[0].scan.Reader != nil {
 		sections = joinSections(sections, len(sel.States) == 0)
 	}
 	if after := pages.after; after != "" {

@@ -15,6 +15,12 @@ import (
 // scanPrefix begins the positions of a scan. The positions of other sections have it escaped.
 const scanPrefix = "@"
 
+// tableScan searches the selected queues of a table together.
+type tableScan struct {
+	action.Reader
+	isPart bool // the table has other queues too
+}
+
 // joinSections replaces sections with one that has them as its parts. Unless allStates is true, it joins only
 // those of completed jobs, because the indexes find the others without reading most of the table.
 func joinSections(sections []jobSection, allStates bool) (joined []jobSection) {
@@ -58,7 +64,7 @@ func (q jobSection) read(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 			parts[i].Group = part.deadLetter
 		}
 	}
-	page, in, err := q.wholeTable.Search(ctx, query, parts)
+	page, in, err := q.scan.Search(ctx, query, parts, q.scan.isPart || query.State != "")
 	for _, i := range in {
 		from = append(from, q.parts[i].jobQueue)
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
@@ -35,7 +34,7 @@ func TestJobsList_SearchFindsWhatTheListHas(t *testing.T) {
 			require.Zero(t, result.code, result.errs)
 			return slices.Sorted(strings.Lines(result.out))
 		}
-		for _, flags := range []string{"", "-state completed,dead", "-state succeeded", "-queue t-*", "-queue * -queue t-b-dlq"} {
+		for _, flags := range []string{"", "-state completed,dead", "-state succeeded", "-queue t-*", "-queue * -queue t-b-dlq", "-queue t-a -queue other", "-queue t-* -state completed"} {
 			listed := lines(flags)
 			require.NotEmpty(t, listed, flags)
 			assert.Equal(t, listed, lines(flags+" -type email"), flags)
@@ -49,8 +48,9 @@ func TestJobsList_SearchComparesGroupsInTheirCollation(t *testing.T) {
 	s := newSite(t, kindSQLite)
 	s.exec("CREATE TABLE tasks (id INTEGER PRIMARY KEY, queue TEXT COLLATE NOCASE, payload BLOB, headers TEXT, " +
 		"msg_key TEXT, attempt INTEGER DEFAULT 1, retry_after INTEGER, locked_until INTEGER, cause TEXT, created_at INTEGER)")
-	s.exec("INSERT INTO tasks (queue, payload) VALUES ('orders', 'wanted'), ('ORDERS', 'wanted')")
-	assert.Len(t, s.origins("-table tasks jobs list -text wanted"), 2)
+	s.exec("INSERT INTO tasks (queue, payload) VALUES ('orders', 'wanted'), ('ORDERS', 'wanted'), ('emails', 'other'), ('sms', 'wanted')")
+	assert.Len(t, s.origins("-table tasks jobs list -text wanted"), 3)
+	assert.Len(t, s.origins("-table tasks jobs list -text wanted -queue orders -queue emails"), 2)
 }
 
 func TestJobsList_PrintsMatchesWhileItSearches(t *testing.T) {
@@ -86,35 +86,73 @@ func TestJobsList_HasNoTimeoutByDefault(t *testing.T) {
 	assert.Zero(t, pages.timeout)
 }
 
+func TestJobsList_SearchOfSomeQueuesListsTheNewestFirst(t *testing.T) {
+	t.Parallel()
+	eachSite(t, func(t *testing.T, s *site) {
+		for _, queue := range []string{"t-a", "t-b", "other", "t-a", "another", "more"} {
+			s.enqueue(s.orders, 1, settle.Message{To: queue, Body: []byte("wanted")})
+		}
+		assert.Equal(t, []string{"t-a", "t-b", "t-a"}, s.origins("jobs list -text wanted -queue t-*"))
+	})
+}
+
 func TestJobsList_SearchReadsTheTableOnce(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
 	eachLargeTable(t, func(t *testing.T, l *largeTable) {
-		const rows, queues = 12_000, 20
-		l.add("orders", sqlq.JobCompleted, rows)
-		sqltest.Exec(t, l.db, fmt.Sprintf("INSERT INTO jobs (queue, payload, processed_at) "+ // the queues share each page
-			"SELECT CONCAT('q', id %% %d), payload, processed_at FROM jobs ORDER BY id", queues))
-		sqltest.Exec(t, l.db, `UPDATE jobs SET payload = '{"Order":10444}' WHERE id = 7`)
+		const rows, queues = 22_000, 20 // more rows than a search lists by index
+		l.add("orders", sqlq.JobCompleted, rows/2)
+		for range 2 {
+			sqltest.Exec(t, l.db, fmt.Sprintf("INSERT INTO jobs (queue, payload, processed_at) "+ // the queues share each page
+				"SELECT CONCAT('q', id %% %d), payload, processed_at FROM jobs WHERE queue = 'orders' ORDER BY id", queues))
+		}
+		l.add("small", sqlq.JobReady, 300)
+		l.add("tiny", sqlq.JobCompleted, 300)
+		for _, queue := range []string{"orders", "q1", "q7", "small", "tiny"} {
+			id := sqltest.One[int](t, l.db, "SELECT MIN(id) FROM jobs WHERE queue = '"+queue+"'")
+			sqltest.Exec(t, l.db, fmt.Sprintf(`UPDATE jobs SET payload = '{"Order":10444}' WHERE id = %d`, id))
+		}
 		l.analyze()
-		search := func(whole action.Reader, argument string) (found int) {
-			all := []*jobQueue{{Browser: l.orders, name: "orders", wholeTable: whole}}
-			for i := range queues {
-				name := fmt.Sprint("q", i)
-				all = append(all, &jobQueue{Browser: l.orders.WithQueue(name), name: name, wholeTable: whole})
+		var tenants []string
+		for i := range queues {
+			tenants = append(tenants, fmt.Sprint("q", i))
+		}
+		// search returns the queues of the matches.
+		search := func(filter sqlq.JobFilter, isPart bool, limit int, names ...string) (found []string) {
+			var all []*jobQueue
+			for _, name := range names {
+				all = append(all, &jobQueue{Browser: l.orders.WithQueue(name), name: name, scan: tableScan{l.orders.TableJobs(), isPart}})
 			}
-			sel := selection{given: map[string]string{"argument": argument}}
-			sel.Argument = argument
-			_, err := new(shell).listJobs(t.Context(), all, sel, paging{}, func() {}, func(*jobQueue, *sqlq.Job) error {
-				found++
-				return nil
-			})
-			require.NoError(t, err)
+			sel := selection{given: map[string]string{"argument": filter.Argument, "text": filter.Text}}
+			sel.JobFilter = filter
+			for pages, more := (paging{limit: limit}), true; more; more = pages.after != "" {
+				var err error
+				pages.after, err = new(shell).listJobs(t.Context(), all, sel, pages, func() {}, func(q *jobQueue, _ *sqlq.Job) error {
+					found = append(found, q.name)
+					return nil
+				})
+				require.NoError(t, err)
+			}
 			return found
 		}
 		plain := reads.During(t, l.db, func() { sqltest.One[int](t, l.db, "SELECT COUNT(*) FROM jobs WHERE payload LIKE '%10444%'") })
-		once := reads.During(t, l.db, func() { assert.Equal(t, 1, search(l.orders.TableJobs(), "Order=10444")) })
-		byQueue := reads.During(t, l.db, func() { assert.Equal(t, 1, search(nil, "Order=10444")) })
-		t.Logf("plain %d, once %d, by queue %d", plain, once, byQueue)
-		assert.Less(t, once, 3*plain)
+		check := func(name string, most int64, read func()) {
+			n := reads.During(t, l.db, read)
+			t.Logf("%s: %.2f scans", name, float64(n)/float64(plain))
+			assert.Less(t, n, most, name)
+		}
+		ofPart := 6*plain + rows // it counts the rows first, and finds the end of each window
+		byArgument, byText := sqlq.JobFilter{Argument: "Order=10444"}, sqlq.JobFilter{Text: "10444"}
+		for name, filter := range map[string]sqlq.JobFilter{"argument": byArgument, "text": byText} {
+			check("all queues by "+name, 3*plain, func() {
+				assert.Equal(t, []string{"tiny", "small", "q7", "q1", "orders"}, search(filter, false, 0, append(tenants, "orders", "small", "tiny")...))
+			})
+			check("large queues by "+name, ofPart, func() { assert.Equal(t, []string{"q7", "q1"}, search(filter, true, 0, tenants...)) })
+			assert.Equal(t, []string{"tiny", "small"}, search(filter, true, 1, "small", "tiny"), "in pages")
+			check("small queues by "+name, plain/2, func() { assert.Len(t, search(filter, true, 0, "small", "tiny"), 2) })
+		}
+		check("the Search page", ofPart, func() {
+			assert.Equal(t, 5, strings.Count(l.get("?view=search&argument=Order%3D10444"), `<section class="panel"`))
+		})
 	})
 }

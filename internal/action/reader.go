@@ -21,9 +21,10 @@ type Reader interface {
 	// the number of queues. Unless the filter Changes jobs, it reads a bounded number of rows.
 	Page(ctx context.Context, f Filter, after string, limit, preview int) (Page, error)
 	// Search returns a page of the jobs in some sections, the highest row id first, and the index of each
-	// job's section. All pages together read the table once. The query's State may be empty, and its ID
-	// selects only a Message.ID.
-	Search(ctx context.Context, query sqlq.JobQuery, sections []Section) (page sqlq.JobPage, in []int, err error)
+	// job's section. All pages together read the table at most once. The query's State is empty or
+	// JobCompleted, and its ID selects only a Message.ID. isPart reports that the sections may omit much of
+	// the table; it affects only the cost.
+	Search(ctx context.Context, query sqlq.JobQuery, sections []Section, isPart bool) (page sqlq.JobPage, in []int, err error)
 	// Select returns the row ids of all jobs that match, by group, and the groups that it skips.
 	Select(ctx context.Context, f Filter) ([]Part, []Skip, error)
 	// Survey returns the groups that have rows, sorted by name. It reads a bounded number of rows, and

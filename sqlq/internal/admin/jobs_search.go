@@ -97,8 +97,8 @@ type jobSearch struct {
 	existed  func(id any, created int64) bool // applies filter.AsOf
 	streams  []*stream
 	levels   []int64
-	exact    *exactPlan   // nil until the first read
-	sections sectionIndex // if set, it has the groups and states that match
+	exact    *exactPlan    // nil until the first read
+	sections *sectionIndex // if set, it has the groups and states that match
 
 	// afterRead, if set, is called with the rows of each read.
 	afterRead func(context.Context, []*candidate) error

@@ -3,14 +3,16 @@ package admin
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"fmt"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -18,7 +20,7 @@ import (
 // each page of the table once per queue.
 
 // Search implements [action.Reader].
-func (t TableJobs) Search(ctx context.Context, query sqlq.JobQuery, sections []action.Section) (page sqlq.JobPage, in []int, err error) {
+func (t TableJobs) Search(ctx context.Context, query sqlq.JobQuery, sections []action.Section, isPart bool) (page sqlq.JobPage, in []int, err error) {
 	if query.State != "" {
 		if err := t.Queue.checkState(query.JobFilter); err != nil {
 			return page, nil, err
@@ -33,62 +35,162 @@ func (t TableJobs) Search(ctx context.Context, query sqlq.JobQuery, sections []a
 		return page, nil, err
 	}
 	from, err := s.parsePosition(query.After)
-	if err != nil {
+	if err != nil || scan.onlyRowID() {
 		return page, nil, err
 	}
-	rows := s.byID(from)
-	rows.Done = scan.onlyRowID()
-	rows.group, scan.sections = s.indexSections(sections)
+	scan.sections = s.indexSections(sections)
+	scan.afterRead = scan.sections.resolve
 	scan.deadline = time.Now().Add(cmp.Or(query.Timeout, search.DefaultTimeout))
-	matches, err := scan.take(ctx, rows, cmp.Or(query.Limit, listLimit))
+	matches, next, err := s.walk(ctx, scan, from, cmp.Or(query.Limit, listLimit), isPart)
 	if err == nil {
 		page.Jobs, in, err = s.loadMatches(ctx, scan.sections, matches, query.Preview)
 	}
-	if !rows.Done && len(rows.After) > 0 {
-		page.Next = rows.After[0]
-	}
+	page.Next = next
 	page.Stopped = scan.stopped
 	page.Scanned = scan.scanned
 	page.MissingIndex = scan.missingIndex()
 	page.SimilarPaths = scan.hint.Paths()
-	return page, in, s.failed("searching the jobs of all queues", err)
+	return page, in, s.failed("searching the jobs of several queues", err)
 }
 
-// sectionIndex has the index of each section. The key has a group's number in place of its name.
-type sectionIndex map[action.Section]int
-
-// indexSections numbers the groups, and returns an expression for the number of a row t. SQL compares the
-// names, because a collation may allow other spellings.
-func (s *survey) indexSections(sections []action.Section) (number string, index sectionIndex) {
-	index = make(sectionIndex)
-	numbers := make(map[string]string)
-	var cases strings.Builder
-	for i, section := range sections {
-		if numbers[section.Group] == "" {
-			numbers[section.Group] = strconv.Itoa(i)
-			fmt.Fprintf(&cases, " WHEN %s THEN '%d'", s.inGroups(section.Group), i)
-		}
-		if s.q.unknown(section.State, section.Group) == "" {
-			index[action.Section{Group: numbers[section.Group], State: section.State}] = i
+// walk returns up to limit matches that follow a position, and the next position if there may be more.
+func (s *survey) walk(ctx context.Context, scan *jobSearch, from position, limit int, isPart bool) (all []tableMatch, next string, err error) {
+	if err := scan.planExact(ctx); err != nil {
+		return nil, "", err
+	}
+	streams := []*stream{s.byID(from)}
+	if isPart && !scan.exact.isListed {
+		if streams, err = s.streamsOfPart(ctx, from, scan.sections.groups); err != nil {
+			return nil, "", err
 		}
 	}
-	return "CASE" + cases.String() + " END", index
+	for _, rows := range streams {
+		more, err := scan.take(ctx, rows, limit-len(all))
+		all = append(all, more...)
+		if err != nil || !rows.Done {
+			return all, cmp.Or(rows.After...), err
+		}
+	}
+	return all, "", nil
+}
+
+// streamsOfPart returns consecutive streams with the rows of some groups that follow a position. The indexes
+// find the rows if they are few, so that a search of small queues does not read a large table.
+func (s *survey) streamsOfPart(ctx context.Context, from position, groups []string) (streams []*stream, err error) {
+	rowsOf := func(fields string) (queries []string) {
+		if s.filter.State != sqlq.JobCompleted {
+			queries = append(queries, s.unfinished(fields, groups...))
+		}
+		if s.flat.Has(schema.RoleProcessedAt) {
+			queries = append(queries, s.completed(fields, groups...))
+		}
+		return queries
+	}
+	counted := rowsOf("1 AS settle_n")
+	for i, rows := range counted {
+		counted[i] = s.d.First(rows, s.maxSorted())
+	}
+	var n int
+	if err := s.query(ctx, "SELECT COUNT(*) FROM ("+unionOf(counted)+") AS c", s.args, func(rows driver.Rows) error { return rows.Scan(&n) }); err != nil {
+		return nil, err
+	}
+	rows := s.byID(from)
+	if n >= s.maxSorted() {
+		rows.narrow = s.inGroups(groups...)
+		if s.filter.State == sqlq.JobCompleted {
+			rows.narrow = s.isCompleted(groups...)
+		}
+		return []*stream{rows}, nil
+	}
+	after, _ := rows.values(s.flat) // the position is valid
+	where, _, args := rows.clauses(s.flat, rows.spanAfter(after, 0))
+	id := s.column(schema.RoleID)
+	text := fmt.Sprintf("SELECT %s FROM (%s) AS t WHERE %s ORDER BY %s DESC", s.flat.Out(schema.RoleID, "t"), unionOf(rowsOf(id)), unindexed(where), id)
+	var ids []string
+	err = s.query(ctx, text, args, func(rows driver.Rows) error {
+		var id any
+		err := rows.Scan(&id)
+		ids = append(ids, schema.IDText(id))
+		return err
+	})
+	for part := range slices.Chunk(ids, maxTextStep) {
+		rows := s.byID(from)
+		rows.args = schema.Args{"among": s.d.List(s.flat.ParseIDs(part))}
+		rows.where = s.flat.Among("t")
+		rows.sortInMemory = true
+		rows.step = len(part) // one read suffices
+		streams = append(streams, rows)
+		from.After = part[len(part)-1:]
+	}
+	return streams, err
+}
+
+// sectionIndex finds the section of a row.
+type sectionIndex struct {
+	survey *survey
+	groups []string
+	at     map[action.Section]int
+	named  map[string]string // for each spelling that was read, one of groups or ""
+}
+
+func (s *survey) indexSections(sections []action.Section) *sectionIndex {
+	x := &sectionIndex{survey: s, at: make(map[action.Section]int), named: make(map[string]string)}
+	for i, section := range sections {
+		if x.named[section.Group] == "" {
+			x.named[section.Group] = section.Group
+			x.groups = append(x.groups, section.Group)
+		}
+		if s.q.unknown(section.State, section.Group) == "" {
+			x.at[section] = i
+		}
+	}
+	return x
+}
+
+// resolve lets SQL compare the unknown groups of some rows, because a collation may allow other spellings.
+func (x *sectionIndex) resolve(ctx context.Context, read []*candidate) error {
+	var ids []any
+	for _, c := range read {
+		if _, isKnown := x.named[c.group.String]; !isKnown {
+			ids = append(ids, c.ID)
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	s := x.survey
+	var cases strings.Builder
+	for i, group := range x.groups {
+		fmt.Fprintf(&cases, " WHEN %s THEN %d", s.inGroups(group), i)
+	}
+	s.args["among"] = s.d.List(ids)
+	text := fmt.Sprintf("SELECT %s, CASE%s END FROM %s AS t WHERE %s", s.grouped.Out(schema.RoleGroup, "t"), &cases, s.flat.Ref(), s.flat.Among("t"))
+	return s.run(ctx, driver.Step{ByID: true}, text, s.args, func(rows driver.Rows) error {
+		var spelling sql.NullString
+		var i sql.NullInt64
+		err := rows.Scan(&spelling, &i)
+		if x.named[spelling.String] = ""; i.Valid {
+			x.named[spelling.String] = x.groups[i.Int64]
+		}
+		return err
+	})
 }
 
 // find returns the section of a row that has a status if its group is a queue, and its state there. The state
 // is empty if no section has the row.
-func (x sectionIndex) find(group string, status sqlq.JobState) (section int, state sqlq.JobState) {
-	if i, ok := x[action.Section{Group: group, State: status}]; ok {
+func (x *sectionIndex) find(spelling string, status sqlq.JobState) (section int, state sqlq.JobState) {
+	group := x.named[spelling]
+	if i, ok := x.at[action.Section{Group: group, State: status}]; ok {
 		return i, status
 	}
-	if i, ok := x[action.Section{Group: group, State: sqlq.JobDead}]; ok && status != sqlq.JobCompleted {
+	if i, ok := x.at[action.Section{Group: group, State: sqlq.JobDead}]; ok && status != sqlq.JobCompleted {
 		return i, sqlq.JobDead
 	}
 	return 0, ""
 }
 
 // loadMatches reads the jobs that have matched, and omits those that have left the sections since.
-func (s *survey) loadMatches(ctx context.Context, sections sectionIndex, matches []tableMatch, preview int) (all []sqlq.Job, in []int, err error) {
+func (s *survey) loadMatches(ctx context.Context, sections *sectionIndex, matches []tableMatch, preview int) (all []sqlq.Job, in []int, err error) {
 	ids := make(map[bool][]any) // by whether they are dead letters
 	for _, row := range matches {
 		_, state := sections.find(row.group, row.status)

@@ -81,6 +81,7 @@ func (s *jobSearch) readWindow(ctx context.Context, st *stream, after []any) err
 		}
 		spans = []span{unseen}
 		if full { // the window ends at its last candidate
+			w.size /= 4 // finding the end of a long window would cost more than its step
 			last, err := st.parseKeys(s.l, st.appendKeys(nil, st.rows[len(st.rows)-1]))
 			if err != nil {
 				return err
