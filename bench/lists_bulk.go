@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/figures"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -50,15 +49,11 @@ func (d database) bulkLists(ctx context.Context, w *sheet, scale int) error {
 	fmt.Fprintf(w, "%s\n\n", bulkListsMethod)
 	n := bulkSearched / scale
 	order := firstOrder + n*2/3
-	err := d.timeBulk(ctx, w, func(t *queueTable) error { return t.insertOrders(ctx, n, string(payload), "queue", "'bench'") },
+	return d.timeBulk(ctx, w, func(t *queueTable) error { return t.insertOrders(ctx, n, string(payload), "queue", "'bench'") },
 		func(t *queueTable, reading int) ([]bulkTask, error) {
 			changes, err := t.changeTasks(ctx, reading, bulkChanged/scale)
 			return append(changes, t.searchTask(ctx, order)), err
 		})
-	if err != nil {
-		return err
-	}
-	return d.timeTableSearches(ctx, w, n, order)
 }
 
 // timeBulk fills a new table, and times the tasks of each reading.
@@ -112,12 +107,12 @@ func (d database) timeBulk(ctx context.Context, w *sheet, fill func(*queueTable)
 func (t *queueTable) insertOrders(ctx context.Context, n int, template, columns, values string) error {
 	before, after, _ := strings.Cut(template, "1000")
 	backslash := "CHAR(92)" // a literal would depend on MySQL's mode
-	if t.pgx != nil {
+	if t.name == postgresDatabase.name {
 		backslash = "chr(92)"
 	}
 	after = "REPLACE('" + strings.ReplaceAll(after, `\`, "^") + "', '^', " + backslash + ")"
 	body := fmt.Sprintf("CONCAT('%s', %d + e.i * 1000 + d.i, %s)", before, firstOrder, after)
-	if t.pgx != nil {
+	if t.name == postgresDatabase.name {
 		body = "convert_to(" + body + ", 'UTF8')"
 	}
 	_, err := t.sql.ExecContext(ctx, fmt.Sprintf("INSERT INTO bench_jobs (headers, payload, %s) "+
@@ -128,54 +123,23 @@ func (t *queueTable) insertOrders(ctx context.Context, n int, template, columns,
 
 // searchTask reads to the end of the queue, as plain SQL does.
 func (t *queueTable) searchTask(ctx context.Context, order int) bulkTask {
-	return t.pagedSearch(ctx, "Find one order by argument", order, func(query sqlq.JobQuery) (sqlq.JobPage, error) {
-		query.State = sqlq.JobReady
-		return t.queue.(sqlq.Browser).Jobs(ctx, query)
-	})
-}
-
-// timeTableSearches times the scan of settle jobs list, in the completed jobs of queues that share each page.
-func (d database) timeTableSearches(ctx context.Context, w *sheet, n, order int) error {
-	const queues = 20
-	var sections []action.Section
-	for i := range queues {
-		sections = append(sections, action.Section{Group: fmt.Sprint("q", i), State: sqlq.JobCompleted})
-	}
-	html := strings.ReplaceAll(string(payload), strings.Repeat("x", 26), `\u003cp\u003eDear customer`)
-	for _, body := range [][2]string{{"Find it in 20 queues", string(payload)}, {"Find it in 20 queues, with HTML", html}} {
-		fill := func(t *queueTable) error {
-			if err := t.insertOrders(ctx, n, body[1], "queue, processed_at", fmt.Sprintf("CONCAT('q', d.i %% %d), %s", queues, t.now)); err != nil {
-				return err
-			}
-			return t.refresh(ctx, true)
-		}
-		err := d.timeBulk(ctx, w, fill, func(t *queueTable, _ int) ([]bulkTask, error) {
-			return []bulkTask{t.pagedSearch(ctx, body[0], order, func(query sqlq.JobQuery) (sqlq.JobPage, error) {
-				page, _, err := action.ReaderOf(t.queue.(sqlq.Browser)).Search(ctx, query, sections)
-				return page, err
-			})}, nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// pagedSearch returns the task of reading all pages of a search for an order.
-func (t *queueTable) pagedSearch(ctx context.Context, name string, order int, read func(sqlq.JobQuery) (sqlq.JobPage, error)) bulkTask {
 	search := func() (found int, err error) {
-		query := sqlq.JobQuery{JobFilter: sqlq.JobFilter{Argument: fmt.Sprint("order=", order)}}
+		query := sqlq.JobQuery{JobFilter: sqlq.JobFilter{State: sqlq.JobReady, Argument: fmt.Sprint("order=", order)}}
 		for more := true; more && err == nil; more = query.After != "" {
 			var page sqlq.JobPage
-			page, err = read(query)
+			page, err = t.queue.(sqlq.Browser).Jobs(ctx, query)
 			found += len(page.Jobs)
 			query.After = page.Next
 		}
 		return found, err
 	}
+	return bulkTask{"Find one order by argument", 1, search, t.plainScan(ctx, order)}
+}
+
+// plainScan returns a function that counts the rows which mention an order.
+func (t *queueTable) plainScan(ctx context.Context, order int) func() (int, error) {
 	like := sqlCount(t.sql, fmt.Sprintf("bench_jobs WHERE payload LIKE '%%%d%%'", order))
-	return bulkTask{name, 1, search, func() (int, error) { return like(ctx) }}
+	return func() (int, error) { return like(ctx) }
 }
 
 // changeTasks adds n scheduled jobs for settle and n for plain SQL, and returns the changes in their order.

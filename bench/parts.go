@@ -18,7 +18,7 @@ var parts = slices.Concat(
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(), bulkListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
-	storedParts(), []part{featuresPart},
+	storedParts(), searchParts(), []part{featuresPart},
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
