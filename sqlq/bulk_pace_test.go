@@ -84,7 +84,7 @@ var bulkOperations = map[string]func(b bulkTable) func() error{
 	"delete":      func(b bulkTable) func() error { return b.walking(b.deadLetters(), deadletter.ActionDelete) },
 	"run again": func(b bulkTable) func() error {
 		b.exec("UPDATE jobs SET processed_at = 1")
-		return b.changing(sqlq.JobRunAgain, 10, 10)
+		return b.changing(sqlq.JobRunAgain, 500, 500)
 	},
 	"purge": func(b bulkTable) func() error {
 		b.exec("UPDATE jobs SET processed_at = 1")

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -14,8 +15,10 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// RunAgain applies [sqlq.JobRunAgain]. It publishes the copies one at a time, so that only one body
-// is in memory and the result counts exactly the copies that exist.
+// copiedPreview bounds the bodies that a batch of copies holds in memory. A larger one is read alone.
+const copiedPreview = 64 << 10
+
+// RunAgain applies [sqlq.JobRunAgain]. It publishes the copies in batches, in the order of the ids.
 func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to settle.Publisher) (sqlq.JobResult, error) {
 	ids = distinct(slices.Clone(ids))
 	j, err := q.jobs(ctx, "")
@@ -24,40 +27,93 @@ func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to
 		return b.result, err
 	}
 	defer database.ClearCounts(ctx, q.db)
-	for _, id := range ids {
-		err := database.Paced(ctx, q.db, func() error { return b.publishCopy(ctx, id, to) })
-		if err != nil && b.fatal(ctx, err) {
+	for batch := range slices.Chunk(ids, changeBatch) {
+		if err := b.copyAll(ctx, batch, to); err != nil {
 			return b.result, err
-		}
-		b.record(id, err)
-		if c.Progress != nil {
-			c.Progress(b.result)
 		}
 	}
 	return b.result, nil
 }
 
-func (b *bulkChange) publishCopy(ctx context.Context, id string, to settle.Publisher) error {
-	found, err := b.byIDs(ctx, b.l.ParseIDs([]string{id}), 0)
-	switch {
-	case err != nil:
-		return b.failed(fmt.Sprintf("job %q", id), err)
-	case len(found) == 0:
-		return b.notFound(ctx, b.q.db.DB, id)
-	case found[0].Status != sqlq.JobCompleted:
-		return skipError(fmt.Sprintf("it is %s, not completed", found[0].Status))
+// copyAll copies the jobs of one batch. A large body ends a publish, so that only one is in memory.
+func (b *bulkChange) copyAll(ctx context.Context, ids []string, to settle.Publisher) error {
+	found, _ := b.byIDs(ctx, b.l.ParseIDs(ids), copiedPreview) // copyOf reads a missing job again, and reports the error
+	whole := make(map[string]sqlq.Job, len(found))
+	for _, job := range found {
+		if job.Size < copiedPreview && job.Size == len(job.Message.Body) {
+			whole[job.ID] = job
+		}
+	}
+	var originals []string
+	var copies []settle.Message
+	for i, id := range ids {
+		m, err := b.copyOf(ctx, id, whole)
+		switch {
+		case err == nil:
+			originals = append(originals, id)
+			copies = append(copies, m)
+		case b.fatal(ctx, err):
+			return err
+		default:
+			b.record(id, err)
+		}
+		if i == len(ids)-1 || len(m.Body) >= copiedPreview {
+			if err := b.publishCopies(ctx, originals, copies, to); err != nil {
+				return err
+			}
+			originals, copies = nil, nil
+		}
+	}
+	return nil
+}
+
+// copyOf returns the copy of a job. It reads the job unless that is among the known ones.
+func (b *bulkChange) copyOf(ctx context.Context, id string, known map[string]sqlq.Job) (m settle.Message, err error) {
+	job, isKnown := known[id]
+	if !isKnown {
+		found, err := b.byIDs(ctx, b.l.ParseIDs([]string{id}), 0)
+		switch {
+		case err != nil:
+			return m, b.failed(fmt.Sprintf("job %q", id), err)
+		case len(found) == 0:
+			return m, b.notFound(ctx, b.q.db.DB, id)
+		}
+		job = found[0]
+	}
+	if job.Status != sqlq.JobCompleted {
+		return m, skipError(fmt.Sprintf("it is %s, not completed", job.Status))
 	}
 	if err := b.skip(sqlq.JobCompleted); err != nil {
-		return err
+		return m, err
 	}
-	m := found[0].Message
+	m = job.Message
 	m.ID = "" // an inbox would discard the copy, and a text ID column would reject it
-	m.Unique = b.copyKey(found[0].ID)
-	err = ctxtime.Finish(ctx, func(ctx context.Context) error { return to.Publish(ctx, m) })
-	if errors.Is(err, settle.ErrDuplicate) {
-		return errCopied
+	m.Unique = b.copyKey(job.ID)
+	return m, nil
+}
+
+// publishCopies publishes the copies of some jobs, and counts the outcomes. It returns a fatal error.
+func (b *bulkChange) publishCopies(ctx context.Context, ids []string, copies []settle.Message, to settle.Publisher) (fatal error) {
+	var err error
+	if len(copies) > 0 {
+		err = database.Paced(ctx, b.q.db, func() error {
+			return ctxtime.Finish(ctx, func(ctx context.Context) error { return to.Publish(ctx, copies...) })
+		})
 	}
-	return err
+	for i, err := range settle.PublishErrors(err, len(copies)) {
+		if errors.Is(err, settle.ErrDuplicate) {
+			err = errCopied
+		}
+		if err != nil && b.fatal(ctx, err) {
+			fatal = cmp.Or(fatal, err)
+		} else {
+			b.record(ids[i], err)
+		}
+	}
+	if b.Progress != nil {
+		b.Progress(b.result)
+	}
+	return fatal
 }
 
 // errCopied is the reason why a job is skipped if its copy for [sqlq.JobChange].Once exists.
