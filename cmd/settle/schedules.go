@@ -72,7 +72,7 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 	default:
 		s.print(append(table.Row{"table", "name", "when"}, scheduleColumns...), rows)
 		if paused {
-			s.note("\npaused: the next run advances, but nothing is enqueued, except by releases that cannot pause")
+			s.note("\npaused: the next run advances, but nothing is enqueued")
 			s.note("resume an entry: settle%s schedules -resume NAME%s", s.repeatedFlags(), tables)
 		}
 		if overdue {
