@@ -246,6 +246,46 @@ func TestEnqueue_ManyKeysTakeFewStatements(t *testing.T) {
 	})
 }
 
+func TestEnqueue_ManyKeysAlternateBetweenNewAndWaiting(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
+		prepare := func(prefix string, n int) []settle.Message {
+			msgs := keyedMessages(keyScopes["replace"], prefix, "", n)
+			var earlier []settle.Message
+			for pair := range slices.Chunk(msgs, 2) {
+				earlier = append(earlier, pair[0])
+			}
+			b.enqueue(t, "own", q, earlier...)
+			return msgs
+		}
+		check := func(receipts []sqlq.Receipt) {
+			for i, r := range receipts {
+				assert.Equal(t, i%2 == 0, r.Duplicate, i)
+			}
+		}
+		msgs := prepare("quiet", 200)
+		assert.LessOrEqual(t, b.sent.During(func() { check(b.enqueue(t, "own", q, msgs...)) }), 12)
+
+		// A transaction that publishes in the same order has the first key, and then needs the second.
+		msgs = prepare("contended", 10)
+		var receipts []sqlq.Receipt
+		done := make(chan error, 1)
+		require.NoError(t, b.Transact(t.Context(), b.DB, func(tx engine.Execer) error {
+			require.NoError(t, q.PublishIn(t.Context(), tx, msgs[0]))
+			go func() {
+				var err error
+				receipts, err = q.Enqueue(t.Context(), msgs...)
+				done <- err
+			}()
+			time.Sleep(100 * time.Millisecond) // usually the bulk call has then met the lock
+			return q.PublishIn(t.Context(), tx, msgs[1])
+		}))
+		require.NoError(t, <-done)
+		assert.True(t, receipts[1].Duplicate)
+		check(receipts[2:])
+	})
+}
+
 // A store of schedules publishes in such a transaction.
 func TestPublishIn_ManyKeysTakeFewStatementsWithLittlePatience(t *testing.T) {
 	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {

@@ -188,7 +188,7 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		o.written = 0
 		steps = o.countWritten(in, steps, -1)
 		switch {
-		case n > 1:
+		case n > 1, o.late:
 			steps = in.setSteps(steps, rows[i:i+n], ex)
 			sets = true
 		case o.Unique != nil && o.Unique.Waiting:

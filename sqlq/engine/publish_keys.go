@@ -12,6 +12,9 @@ import (
 
 // This file prepares many messages with unique keys for set statements. Consecutive messages whose keys are free
 // share an insert, and so do those whose holders wait. The sets keep the order of the messages, and so of their locks.
+//
+// In a transaction of settle's own, the messages with waiting holders go last, so that a mix needs only two sets. They
+// insert no rows, and cannot deadlock because they wait for no lock. After a failure, the call is repeated in order.
 
 // needsHolder reports whether a row with a key can be part of a set only after [Queue.findHolders].
 func (in *inserts) needsHolder(o *outgoing) bool { return o.locksHolder() || in.rules.KeyIndex != "" }
@@ -75,6 +78,7 @@ func (q *Queue) findHolders(ctx context.Context, ex Execer, inTx bool, in *inser
 		return rows, nil, nil
 	}
 	keys := storedKeys(rows)
+	mayFollow := func(i int) bool { return rows[i].message.Key == "" || lastInOrder[rows[i].message.Key] == i }
 	lenient := inTx && in.rules.KeyIndex != "" // see [shape].strict
 	for _, kind := range kinds {
 		form := schema.HolderForm{Condition: in.holderForm(kind).Condition}
@@ -94,22 +98,29 @@ func (q *Queue) findHolders(ctx context.Context, ex Execer, inTx bool, in *inser
 				o.looked = kind != waitingKey || in.fragility != schema.Fragile
 				o.holder = holder.ID
 			case holder.Free: // a row that a lenient set skips follows the others, and its hold would not stop it
-				o.looked = !lenient || kind == plainKey || kind != timedKey && (o.message.Key == "" || lastInOrder[o.message.Key] == i)
+				o.looked = !lenient || kind == plainKey || kind != timedKey && mayFollow(i)
 				o.Unique.Absent = int64(index(inTx))
 			}
 		}
 	}
+	var held []outgoing
 	rest = make([]outgoing, 0, len(rows))
-	for _, o := range rows {
-		if o.holder != nil && !o.locksHolder() {
+	for i, o := range rows {
+		switch {
+		case o.holder != nil && !o.locksHolder():
 			o.found = schema.OnceThere
 			o.rowID = o.holder
 			duplicates = append(duplicates, o)
-		} else {
+		case o.holder != nil && o.looked && !inTx && mayFollow(i):
+			held = append(held, o)
+		default:
 			rest = append(rest, o)
 		}
 	}
-	return rest, duplicates, nil
+	for i := range held {
+		held[i].late = len(rest) > 0 && held[0].position < rest[len(rest)-1].position
+	}
+	return append(rest, held...), duplicates, nil
 }
 
 // forgetHolders undoes [Queue.findHolders] after a failure, which a changed holder may have caused. It reports
@@ -118,7 +129,9 @@ func forgetHolders(rows []outgoing) (changed bool) {
 	for i := range rows {
 		changed = changed || rows[i].looked
 		rows[i].looked = false
+		rows[i].late = false
 	}
+	slices.SortFunc(rows, func(a, b outgoing) int { return a.position - b.position })
 	return changed
 }
 

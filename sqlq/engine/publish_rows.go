@@ -14,12 +14,13 @@ import (
 // outgoing is a message being inserted.
 type outgoing struct {
 	schema.Values
-	message *settle.Message
-	err     *error // the message's result
-	named   bool   // the caller supplied the ID
-	tell    bool   // the caller wants to know about duplicates
-	found   int    // the outcome, such as OnceDone
-	runs    int    // number of insert attempts
+	message  *settle.Message
+	position int    // in the call
+	err      *error // the message's result
+	named    bool   // the caller supplied the ID
+	tell     bool   // the caller wants to know about duplicates
+	found    int    // the outcome, such as OnceDone
+	runs     int    // number of insert attempts
 
 	written int64 // the rows that its INSERT has written; see [schema.SetRules].ChildInserts
 	locks   int64 // [schema.SetRules].ChildLocks before its INSERT
@@ -27,6 +28,7 @@ type outgoing struct {
 
 	single bool  // the row must not be part of a set
 	looked bool  // [Queue.findHolders] has found the key free, or its holder
+	late   bool  // the row has been moved behind later ones, and must not wait for its holder
 	holder any   // the id of that row
 	probes bool  // see [KeyGuards]
 	pins   int64 // 1: see [KeyGuards]
@@ -52,7 +54,7 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
 			continue
 		}
-		o := outgoing{Values: v, message: &msgs[i], err: &errs[i], named: msgs[i].ID != "" && v.ID == any(msgs[i].ID), tell: v.Unique != nil && msgs[i].Unique.Tell}
+		o := outgoing{Values: v, message: &msgs[i], position: i, err: &errs[i], named: msgs[i].ID != "" && v.ID == any(msgs[i].ID), tell: v.Unique != nil && msgs[i].Unique.Tell}
 		if receipts != nil {
 			o.receipt = &receipts[i]
 			identifyRow(in.layout, &o.Values)

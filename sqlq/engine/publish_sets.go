@@ -36,6 +36,7 @@ func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
 	case s.keyed:
 		s.kind = o.keyKind()
 		s.held = o.looked && o.holder != nil
+		s.noWait = o.late
 		s.strict = o.looked && (o.probes || in.rules.KeyIndex == "")
 		return s, in.rules.Keys && (o.looked || !in.needsHolder(o))
 	}
@@ -139,7 +140,7 @@ func inHoldGroup(set *schema.Set) *schema.Set {
 func (in *inserts) setSteps(steps []Step, rows []outgoing, ex Execer) []Step {
 	s, _ := in.shapeOf(&rows[0])
 	s.replies = s.ids && !s.keyed && in.readsReplies(ex)
-	s.noWait = s.held && database.IsImpatient(ex)
+	s.noWait = s.noWait || s.held && in.guards.lock != nil && database.IsImpatient(ex)
 	set := in.setFor(s)
 	for i := range rows {
 		rows[i].found = schema.OnceDone

@@ -146,6 +146,9 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 	if form.Lock {
 		lock = " FOR NO KEY UPDATE"
 	}
+	if form.NoWait {
+		lock += " NOWAIT"
+	}
 	id := "t." + l.Q(schema.RoleID)
 	holder := p.bind(fmt.Sprintf("SELECT %s AS settle_row, %s AS settle_id, CASE WHEN %s THEN 1 ELSE 0 END AS settle_meets FROM %s AS t WHERE %s LIMIT 1%s",
 		id, l.Out(schema.RoleID, "t"), form.Condition, l.Ref(), l.HasKey(":group"), lock))
