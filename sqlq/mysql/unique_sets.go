@@ -56,7 +56,7 @@ func (d dialect) compileKeyedSet(l *schema.Layout, row *schema.Insertion, form s
 	j := holderJoin{l, form.KeyIndex}
 	var sets []*schema.Set
 	if form.Probe {
-		sets = append(sets, j.compile("SELECT 1 FROM "+setRows+" STRAIGHT_JOIN "+j.byKey()+share+ofHolders+" NOWAIT", func(schema.SetRows, driver.Rows) error { return nil }))
+		sets = append(sets, j.compile("SELECT 1 FROM "+setRows+" STRAIGHT_JOIN "+j.byKey()+share+ofHolders+" NOWAIT", drain))
 	}
 	counting := *row
 	onKey := ""
@@ -86,6 +86,13 @@ func (d dialect) compileKeyedSet(l *schema.Layout, row *schema.Insertion, form s
 		}))
 	}
 	return schema.JoinSets(sets...)
+}
+
+// drain reads a result to its end. If the driver meets an error while it skips a result, it waits for more rows.
+func drain(_ schema.SetRows, found driver.Rows) error {
+	for found.Next() {
+	}
+	return nil
 }
 
 // holderJoin builds statements that join the rows s of a set with their holders t. The rows come first, so the
