@@ -267,7 +267,7 @@ func batchOfUniqueKeys(t *testing.T, open func() Client) {
 		assertReceipts(t, q, got, msgs, 0, 3, 4, 5, 9)
 		assert.Equal(t, 10, One[int](t, c.DB, "SELECT count(*) FROM jobs WHERE queue = '"+name+"'"))
 		if c.DB.Dialect.Name() == "postgres" {
-			assert.EqualValues(t, 2, s.inserts.Load(), "%s: a repeated key starts the second statement", name)
+			assert.EqualValues(t, 1, s.inserts.Load(), "%s: a repeated key takes no statement", name)
 		}
 	}
 	if c.DB.Dialect.Name() == "postgres" {
