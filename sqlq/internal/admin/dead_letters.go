@@ -115,16 +115,13 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 // :dead.
 type deadStore struct {
 	*deadLetters
-	l      *schema.Layout // the table that holds the dead letters
-	home   *schema.Layout // the queue's table
-	order  []string       // the columns that order dead letters by age
-	moves  bool           // a redrive moves the row between tables
-	body   any            // the new payload of redriven rows, or nil
-	back   []*schema.Statement
-	remove *schema.Statement
-	// together redrives several dead letters to one destination. Its first statement returns the
-	// affected ids. It is nil if unsupported.
-	together []*schema.Statement
+	l     *schema.Layout // the table that holds the dead letters
+	home  *schema.Layout // the queue's table
+	order []string       // the columns that order dead letters by age
+	moves bool           // a redrive moves the row between tables
+	body  any            // the new payload of redriven rows, or nil
+	one   deadChanges
+	set   deadChanges // for the ids :among
 }
 
 // deadRow is one dead letter and the action to apply to it.
@@ -133,7 +130,6 @@ type deadRow struct {
 	due    int64 // RetryAfter when the row was read, in microseconds
 	letter *deadletter.Letter
 	action deadletter.Action
-	copied bool // inserted into the queue's table
 	gone   bool // removed from the dead letters
 
 	hasOrigin bool // it has [schema.OriginHeader]

@@ -21,36 +21,42 @@ import (
 // This file redrives and deletes dead letters. A redrive is one transaction, so a message is always
 // in exactly one queue.
 
-// build compiles the statements that change a dead letter. They match a row only while it is still
+// deadChanges are the statements that change dead letters. They match a row only while it is still
 // the dead letter that was read, and not in flight.
+type deadChanges map[deadletter.Action][]*schema.Statement
+
+// build compiles the statements for one dead letter, and those for a set.
 func (at *deadStore) build(isTable bool) (err error) {
 	l := at.l
-	free := fmt.Sprintf("%s = %s AND %s", l.Q(schema.RoleID), l.In(schema.RoleID, ":id"), l.Mine("")) + at.unheld("") + at.notFailedAgain("")
-	texts := []string{fmt.Sprintf("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), free)}
 	at.moves = isTable
-	if isTable {
-		into, from := at.copied()
-		texts = []string{
-			schema.TouchSQL(l, free), // prevents a concurrent redrive
-			fmt.Sprintf("INSERT INTO %s (%s)%s SELECT %s FROM %s AS t WHERE %s", at.home.Ref(), strings.Join(into, ", "), schema.DialectOf(l).WithIDs(), strings.Join(from, ", "), l.Ref(), free),
-			fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), free),
-		}
-	}
-	all, err := schema.CompileAll(l, append(texts, fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), free)))
-	if err == nil && !isTable {
-		which := l.Among("t") + " AND " + schema.ListedRows(l) + at.unheld("t.") + at.notFailedAgain("t")
-		at.together, err = schema.CompileAll(l, []string{
-			schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(schema.RoleID, "t"), l.Ref(), which)),
-			fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), which),
-		})
+	free := l.Mine("") + at.unheld("") + at.notFailedAgain()
+	if at.one, err = at.compile(allOf(l.Q(schema.RoleID)+" = "+l.In(schema.RoleID, ":id"), free)); err == nil {
+		at.set, err = at.compile(allOf(l.Among(""), unindexed(free)))
 	}
 	if err != nil {
 		return at.failed("preparing", err)
 	}
-	last := len(all) - 1
-	at.back = all[:last]
-	at.remove = all[last]
 	return nil
+}
+
+// compile returns the statements for the rows that a condition selects by id.
+func (at *deadStore) compile(which string) (deadChanges, error) {
+	l := at.l
+	remove := writeByID(l, nil, which)
+	texts := []string{writeByID(l, at.fresh(), which)}
+	if at.moves {
+		into, from := at.copied()
+		texts = []string{
+			schema.TouchSQL(l, which), // prevents a concurrent redrive
+			fmt.Sprintf("INSERT INTO %s (%s)%s SELECT %s FROM %s AS t WHERE %s", at.home.Ref(), strings.Join(into, ", "), schema.DialectOf(l).WithIDs(), strings.Join(from, ", "), l.Ref(), which),
+			remove,
+		}
+	}
+	all, err := schema.CompileAll(l, append(texts, remove))
+	if err != nil {
+		return nil, err
+	}
+	return deadChanges{deadletter.ActionRedrive: all[:len(texts)], deadletter.ActionDelete: all[len(texts):]}, nil
 }
 
 // unheld returns the condition that a row is not in flight. prefix qualifies its columns.
@@ -62,12 +68,12 @@ func (at *deadStore) unheld(prefix string) string {
 }
 
 // notFailedAgain returns the condition that a row was last dead-lettered no later than :until. A row
-// keeps its id when it is redriven and fails again. alias qualifies the column and may be empty.
-func (at *deadStore) notFailedAgain(alias string) string {
+// keeps its id when it is redriven and fails again.
+func (at *deadStore) notFailedAgain() string {
 	if !at.l.Has(schema.RoleRetryAfter) {
 		return ""
 	}
-	return " AND " + at.l.Out(schema.RoleRetryAfter, alias) + " <= :until"
+	return " AND " + at.l.Out(schema.RoleRetryAfter, "") + " <= :until"
 }
 
 // renewed returns the value of the role's column after a redrive, or false if it is unchanged.
@@ -194,23 +200,66 @@ func (at *deadStore) prepareForOrigins(ctx context.Context, todo []*deadRow) err
 	return at.build(at.moves)
 }
 
-// apply applies the actions in one transaction.
+// apply applies the actions in one transaction. The count of a set does not show which of its rows was
+// left out, so such a transaction is rolled back and repeated with statements for single rows.
 func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
-	db := at.q.db
-	if !at.moves {
-		return db.Batch(ctx, db.Durable, func() []driver.Step { return at.steps(todo) })
+	err := at.applySets(ctx, at.sets(todo))
+	if errors.Is(err, errOneByOne) {
+		err = at.applySets(ctx, slices.Collect(slices.Chunk(todo, 1)))
 	}
+	return err
+}
+
+// sets groups the dead letters that one statement can change.
+func (at *deadStore) sets(todo []*deadRow) (all [][]*deadRow) {
+	type effect struct {
+		action deadletter.Action
+		to     string
+	}
+	most := schema.RowsPerStatement(at.q.db.Dialect, len(todo))
+	last := make(map[effect]int) // indexes all
+	for _, b := range todo {
+		e := effect{action: b.action}
+		if b.action == deadletter.ActionRedrive {
+			e.to = b.letter.To
+		}
+		if i, found := last[e]; !found || len(all[i]) == most {
+			last[e] = len(all)
+			all = append(all, nil)
+		}
+		all[last[e]] = append(all[last[e]], b)
+	}
+	return all
+}
+
+// applySets changes sets of dead letters in one transaction, and sets gone. It returns errOneByOne if a set
+// of several was not changed as a whole.
+func (at *deadStore) applySets(ctx context.Context, sets [][]*deadRow) error {
+	db := at.q.db
 	return database.CommitLimited(ctx, db, func(ex driver.Execer) error {
-		if err := ex.Batch(database.StatementContext(ctx, db), at.steps(todo)); err != nil {
+		var steps []driver.Step
+		counts := make([]setCounts, len(sets))
+		for i, set := range sets {
+			steps = append(steps, at.steps(set, &counts[i])...)
+		}
+		if err := ex.Batch(database.StatementContext(ctx, db), steps); err != nil {
 			return err
 		}
-		for _, b := range todo {
-			if b.action == deadletter.ActionRedrive && b.copied != b.gone { // the message would be lost or duplicated
+		for i, set := range sets {
+			n := counts[i]
+			copies := at.moves && set[0].action == deadletter.ActionRedrive
+			switch {
+			case len(set) > 1 && (n.gone != int64(len(set)) || copies && n.copied != n.gone):
+				return errOneByOne
+			case copies && (n.copied > 0) != (n.gone > 0): // the message would be lost or duplicated
 				keeps := at.home
-				if b.copied {
+				if n.copied > 0 {
 					keeps = at.l
 				}
 				return &settle.RefusedError{Reason: schema.SuppressorReason(keeps), Err: consume.ErrSuppressed}
+			}
+			for _, b := range set {
+				b.gone = n.gone > 0
 			}
 		}
 		return nil
@@ -236,67 +285,37 @@ func (at *deadStore) misfit(b *deadRow) error {
 	return nil
 }
 
-// steps returns the statements that apply the actions. They set gone.
-func (at *deadStore) steps(todo []*deadRow) []driver.Step {
-	alike := func(b *deadRow) bool {
-		return b.action == deadletter.ActionRedrive && b.letter.To == todo[0].letter.To
-	}
-	var all []driver.Step
-	if at.together != nil && len(todo) > 1 && !slices.ContainsFunc(todo, func(b *deadRow) bool { return !alike(b) }) {
-		for part := range slices.Chunk(todo, schema.RowsPerStatement(at.q.db.Dialect, len(todo))) {
-			all = append(all, at.stepsTogether(part)...)
-		}
-		return all
-	}
-	for _, b := range todo {
-		vs := schema.Values{ID: b.id, Until: b.due, Group: at.l.GroupValue, Dead: b.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
-		b.copied = false
-		b.gone = false
-		texts := at.back
-		if b.action == deadletter.ActionDelete {
-			texts = []*schema.Statement{at.remove}
-		}
-		for i, st := range texts {
-			step := driver.Step{SQL: st.SQL, Args: st.Args(&vs)}
-			switch i {
-			case len(texts) - 1:
-				step.Touched = func(n int64) { b.gone = n > 0 }
-			case len(texts) - 2:
-				step.Touched = func(n int64) { b.copied = n > 0 }
-			}
-			all = append(all, step)
-		}
-	}
-	return all
+// setCounts are the rows that the statements of a set have written.
+type setCounts struct {
+	copied int64 // inserted into the queue's table
+	gone   int64 // removed from the dead letters
 }
 
-// stepsTogether returns the steps that redrive dead letters to one destination.
-func (at *deadStore) stepsTogether(todo []*deadRow) []driver.Step {
-	ids := make([]any, len(todo))
-	byID := make(map[any]*deadRow, len(todo))
-	latest := todo[0].due
-	for i, b := range todo {
-		latest = max(latest, b.due)
-		b.gone = false
-		ids[i] = b.id
-		byID[schema.MapKey(b.id)] = b
+// steps returns the statements that change a set. They fill n.
+func (at *deadStore) steps(set []*deadRow, n *setCounts) (all []driver.Step) {
+	first := set[0]
+	vs := schema.Values{ID: first.id, Until: first.due, Group: at.l.GroupValue, Dead: first.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
+	statements := at.one[first.action]
+	if len(set) > 1 {
+		ids := make([]any, len(set))
+		for i, b := range set {
+			ids[i] = b.id
+			vs.Until = max(vs.Until, b.due)
+		}
+		vs.Among = schema.DialectOf(at.l).List(ids)
+		statements = at.set[first.action]
 	}
-	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Until: latest, Group: at.l.GroupValue, Dead: todo[0].letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
-	here := func(gone bool) driver.Step {
-		return driver.Step{SQL: at.together[0].SQL, Args: at.together[0].Args(&vs), Rows: func(rows driver.Rows) error {
-			for rows.Next() {
-				var id any
-				if err := rows.Scan(&id); err != nil {
-					return err
-				}
-				if b := byID[schema.MapKey(id)]; b != nil {
-					b.gone = gone
-				}
-			}
-			return rows.Err()
-		}}
+	for i, st := range statements {
+		step := driver.Step{SQL: st.SQL, Args: st.Args(&vs), ByID: true}
+		switch i {
+		case len(statements) - 1:
+			step.Touched = func(rows int64) { n.gone = rows }
+		case len(statements) - 2:
+			step.Touched = func(rows int64) { n.copied = rows }
+		}
+		all = append(all, step)
 	}
-	return []driver.Step{here(true), {SQL: at.together[1].SQL, Args: at.together[1].Args(&vs)}, here(false)} // a row that remains was kept by a trigger or rule
+	return all
 }
 
 // wake wakes the group's consumers.
