@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -73,58 +74,136 @@ func (s *store) category() string {
 	})
 }
 
-// countErased returns a query like countByCategory for the erased members whose outcome is known.
-func (s *store) countErased() string {
+// erasedCategory returns the category of the erased members that a part stands for.
+func erasedCategory() string {
 	category := "CASE"
 	for c, final := range finalStates {
 		if final != "" {
 			category += fmt.Sprintf(" WHEN part_key LIKE '%s%s %%' THEN %d", schema.ErasedPart, final, c)
 		}
 	}
-	return fmt.Sprintf("SELECT %s ELSE %d END, %d, -sum(added) FROM %s WHERE batch_id = :id AND added < 0 GROUP BY 1", category, isUnknown, ofErased, s.parts)
+	return fmt.Sprintf("%s ELSE %d END", category, isUnknown)
 }
 
-// countByCategory returns a query for each category, the constant of, and the number of rows.
-func (s *store) countByCategory(category string, of int, from string) string {
-	if d, ok := s.db.Dialect.(schema.InMemorySorter); ok {
-		return fmt.Sprintf("SELECT settle_value, %d, settle_n FROM (%s) AS c", of, d.CountBy(category, isAdded, from))
+// countQuery returns a query for the members of the batch :id, or of the batches :among if several is true.
+// Its columns are the batch's id, a category, what the row stands for, and a number. For one batch, the
+// id is empty.
+func (s *store) countQuery(deadTable string, several bool) string {
+	var test, idType string
+	switch {
+	case !several:
+		test = "= :id"
+	case s.postgres():
+		test, idType = "= ANY(CAST(:among AS text[]))", "text"
+	default:
+		test, idType = "IN :among", "BINARY" // which has no collation
 	}
-	return fmt.Sprintf("SELECT %s, %d, count(*) FROM %s GROUP BY 1", category, of, from)
-}
-
-// count counts the members of a batch. It uses one statement, and so one snapshot: a member that
-// moves between the job table and a dead-letter table is counted once. deadRows is how many of the dead
-// members have not been erased.
-func (s *store) count(ctx context.Context, ex driver.Execer, r row) (c Counts, deadRows int, err error) {
+	group := func(column, category string, of int, n, from string) string {
+		id, by := "''", "2"
+		if several {
+			id, by = "CAST("+column+" AS "+idType+")", "1, 2"
+		}
+		return fmt.Sprintf("SELECT %s, %s, %d, %s FROM %s GROUP BY %s", id, category, of, n, from, by)
+	}
+	count := func(column, category string, of int, from string) string {
+		if d, ok := s.db.Dialect.(schema.InMemorySorter); ok {
+			return fmt.Sprintf("SELECT '', settle_value, %d, settle_n FROM (%s) AS c", of, d.CountBy(category, isAdded, from))
+		}
+		return group(column, category, of, "count(*)", from)
+	}
+	member := s.column(schema.RoleBatch)
 	child := fmt.Sprintf("CASE state WHEN '%s' THEN %d WHEN '%s' THEN %d WHEN '%s' THEN %d WHEN '%s' THEN %d ELSE %d END",
 		Succeeded, isSucceeded, Failed, isFailedChild, Cancelled, isCancelled, Unknown, isUnknown, isPending)
-	text := s.countByCategory(s.category(), ofJobs, s.members("", ":id")) +
-		" UNION ALL " + s.countByCategory(child, ofChildren, s.batches+" WHERE parent_id = :id") + " UNION ALL " + s.countErased() +
-		fmt.Sprintf(" UNION ALL SELECT %d, 0, COALESCE(sum(added), 0) FROM %s WHERE batch_id = :id AND part_key NOT LIKE '%s%%'", isAdded, s.parts, schema.ErasedPart)
-	if r.deadTable != "" {
-		text += fmt.Sprintf(" UNION ALL SELECT %d, 0, count(*) FROM %s", isDead, s.unprocessed(r.deadTable, ":id"))
+	parts := s.parts + " WHERE batch_id " + test
+	queries := []string{
+		count(member, s.category(), ofJobs, s.membersWhere("", test)),
+		count("parent_id", child, ofChildren, s.batches+" WHERE parent_id "+test),
+		group("batch_id", erasedCategory(), ofErased, "-sum(added)", parts+" AND added < 0"),
+		group("batch_id", strconv.Itoa(isAdded), ofJobs, "sum(added)", parts+" AND part_key NOT LIKE '"+schema.ErasedPart+"%'"),
 	}
-	deleted := 0 // the jobs that were added, minus those that exist
-	fields := [...]*int{&c.Pending, &c.Succeeded, &c.Dropped, &c.Dead, &c.Expired, &c.Cancelled, &c.FailedChildren, &c.Unknown}
-	err = s.query(ctx, ex, text, schema.Args{"id": r.ID}, func(rows driver.Rows) error {
+	if deadTable != "" {
+		queries = append(queries, count(member, strconv.Itoa(isDead), ofJobs, s.membersWhere(deadTable, test)+" AND "+s.column(schema.RoleProcessedAt)+" IS NULL"))
+	}
+	return strings.Join(queries, " UNION ALL ")
+}
+
+// tally is the count of one batch.
+type tally struct {
+	Counts
+	deadRows int // the dead members that have not been erased
+	deleted  int // the jobs that were added, minus those that exist
+}
+
+func (t *tally) add(category, of, n int) {
+	if category == isAdded {
+		t.deleted += n
+		return
+	}
+	if of != ofChildren {
+		t.deleted -= n
+	}
+	if of == ofJobs && category == isDead {
+		t.deadRows += n
+	}
+	*[...]*int{&t.Pending, &t.Succeeded, &t.Dropped, &t.Dead, &t.Expired, &t.Cancelled, &t.FailedChildren, &t.Unknown}[category] += n
+}
+
+// count fills in the counts of batches that have the same dead-letter table. It uses one statement, and so
+// one snapshot: a member that moves between the job table and a dead-letter table is counted once. deadRows
+// is how many of the dead members have not been erased. A [schema.InMemorySorter] takes only one batch.
+func (s *store) count(ctx context.Context, ex driver.Execer, batches ...*row) (deadRows int, err error) {
+	several := len(batches) > 1
+	ids := make([]any, len(batches))
+	tallies := make(map[string]*tally, len(batches))
+	for i, r := range batches {
+		ids[i] = r.ID
+		tallies[r.ID] = new(tally)
+	}
+	args := schema.Args{"id": ids[0], "among": s.db.Dialect.List(ids)}
+	err = s.query(ctx, ex, s.countQuery(batches[0].deadTable, several), args, func(rows driver.Rows) error {
+		var id string
 		var category, of, n int
-		if err := rows.Scan(&category, &of, &n); err != nil {
+		if err := rows.Scan(&id, &category, &of, &n); err != nil {
 			return err
 		}
-		if category == isAdded {
-			deleted += n
-			return nil
+		if !several {
+			id = batches[0].ID
 		}
-		if of != ofChildren {
-			deleted -= n
+		t := tallies[id]
+		if t == nil {
+			return fmt.Errorf("a member's batch id is stored as %q, which no batch has", id)
 		}
-		if of == ofJobs && category == isDead {
-			deadRows += n
-		}
-		*fields[category] += n
+		t.add(category, of, n)
 		return nil
 	})
-	c.Unknown += max(deleted, 0)
-	c.Total = c.Pending + c.Succeeded + c.Failures() + c.Unknown
-	return c, deadRows, err
+	for _, r := range batches {
+		t := tallies[r.ID]
+		t.Unknown += max(t.deleted, 0)
+		t.Total = t.Pending + t.Succeeded + t.Failures() + t.Unknown
+		r.Counts = t.Counts
+		deadRows += t.deadRows
+	}
+	return deadRows, err
+}
+
+// countUnfinished fills in the current counts of the unfinished batches.
+func (s *store) countUnfinished(ctx context.Context, rows []row) error {
+	most := len(rows)
+	if _, ok := s.db.Dialect.(schema.InMemorySorter); ok { // grouping would sort all members
+		most = 1
+	}
+	byDeadTable := make(map[string][]*row)
+	for i, r := range rows {
+		if r.Finished.IsZero() {
+			byDeadTable[r.deadTable] = append(byDeadTable[r.deadTable], &rows[i])
+		}
+	}
+	for _, all := range byDeadTable {
+		for some := range slices.Chunk(all, most) {
+			if _, err := s.count(ctx, s.db.DB, some...); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

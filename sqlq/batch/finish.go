@@ -130,8 +130,7 @@ func (s *store) verdict(ctx context.Context, tx engine.Execer, id string) (*Stat
 			return nil, err
 		}
 	}
-	var deadRows int
-	if r.Counts, deadRows, err = s.count(ctx, tx, r); err != nil || r.Pending > 0 || deadRows != locked {
+	if deadRows, err := s.count(ctx, tx, &r); err != nil || r.Pending > 0 || deadRows != locked {
 		return nil, err
 	}
 	switch {

@@ -83,9 +83,10 @@ func AsCompletion(st Status) job.Option {
 func (b *Batch) Status(ctx context.Context) (st Status, err error) {
 	err = b.bs.runOnPool(ctx, b.doing("reading"), func(ctx context.Context, s *store) error {
 		r, err := s.row(ctx, b.id)
-		if err == nil {
-			st, err = s.status(ctx, r)
+		if err == nil && r.Finished.IsZero() {
+			_, err = s.count(ctx, s.db.DB, &r)
 		}
+		st = r.Status
 		return err
 	})
 	return st, err
@@ -127,9 +128,12 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 			rows = rows[:limit]
 			next = rows[limit-1].ID
 		}
+		if err == nil {
+			err = s.countUnfinished(ctx, rows)
+		}
 		page = make([]Status, len(rows))
-		for i := 0; i < len(rows) && err == nil; i++ {
-			page[i], err = s.status(ctx, rows[i])
+		for i, r := range rows {
+			page[i] = r.Status
 		}
 		return err
 	})
@@ -195,12 +199,4 @@ func (s *store) row(ctx context.Context, id string) (row, error) {
 		err = settle.Permanent(err)
 	}
 	return r, err
-}
-
-// status adds the current counts to an unfinished batch.
-func (s *store) status(ctx context.Context, r row) (st Status, err error) {
-	if r.Finished.IsZero() {
-		r.Counts, _, err = s.count(ctx, s.db.DB, r)
-	}
-	return r.Status, err
 }

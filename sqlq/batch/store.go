@@ -158,13 +158,18 @@ func (s *store) group() string {
 
 // members selects the rows t of a batch from the job table, or from a dead-letter table.
 func (s *store) members(deadTable, batch string) string {
+	return s.membersWhere(deadTable, "= "+batch)
+}
+
+// membersWhere is like members for the batches whose id passes a test, such as "IN :among".
+func (s *store) membersWhere(deadTable, test string) string {
 	from := s.layout.Ref()
 	hint := s.hint
 	if deadTable != "" {
 		from = schema.QuotedName(s.db.Dialect, s.layout.Place(), deadTable)
 		hint = ""
 	}
-	return fmt.Sprintf("%s AS t%s WHERE %s = %s", from, hint, s.column(schema.RoleBatch), batch)
+	return fmt.Sprintf("%s AS t%s WHERE %s %s", from, hint, s.column(schema.RoleBatch), test)
 }
 
 // unprocessed selects the members t that are waiting, running or dead-lettered.
