@@ -225,6 +225,8 @@ func (run *featureRun) measure(ctx context.Context, rows []*featureResult) {
 			if r.err != nil {
 				r.err = fmt.Errorf("at size %d: %w", n, r.err)
 				log.Printf("%s failed %v", r.label(), r.err)
+			} else {
+				log.Printf("%s, size %d: %v, and %v without settle", r.label(), n, r.ours[i].Round(time.Microsecond), r.theirs[i].Round(time.Microsecond))
 			}
 		}
 	}
@@ -265,6 +267,9 @@ func (run *featureRun) round(ctx context.Context, f feature, work task, n int) (
 		times = [2]time.Duration{time.Since(*cmp.Or(first.Load(), &began)), cpuTime() - cpu}
 		return err
 	}, f.check))
+	if err != nil && run.shared.outdated != nil {
+		*run.shared.outdated = true
+	}
 	if errors.Is(err, errLeftBehind) {
 		run.shared = nil
 		return 0, 0, err
