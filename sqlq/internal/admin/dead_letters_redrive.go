@@ -203,8 +203,12 @@ func (at *deadStore) prepareForOrigins(ctx context.Context, todo []*deadRow) err
 // apply applies the actions in one transaction. The count of a set does not show which of its rows was
 // left out, so such a transaction is rolled back and repeated with statements for single rows.
 func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
-	err := at.applySets(ctx, at.sets(todo))
-	if errors.Is(err, errOneByOne) {
+	db := at.q.db
+	sets := at.sets(todo)
+	err := at.applySets(ctx, sets)
+	// A moved row whose id is taken gets a new one, which another row of its set may have.
+	mayCollide := err != nil && at.moves && len(sets) < len(todo) && db.Answered(err) && !database.Classify(db, err).Locked
+	if mayCollide || errors.Is(err, errOneByOne) {
 		err = at.applySets(ctx, slices.Collect(slices.Chunk(todo, 1)))
 	}
 	return err
