@@ -189,7 +189,8 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim, mode storeMode) 
 		if err != nil || len(rows) == 0 {
 			return err
 		}
-		contended := r.isContended()
+		blockedAt := r.blockedAt.Load()
+		contended := blockedAt != nil && time.Since(*blockedAt) < blockedMemory
 		limits := patience(mode, contended, rows, time.Since(began))
 		r.advance(b, rows, now)
 		b.full = b.full || len(rows) == r.limit

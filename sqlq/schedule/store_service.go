@@ -47,10 +47,7 @@ type storeWorker struct {
 	retries  chan time.Time // receives the database's time when a retry is due
 	warnings throttle.Keyed
 	ids      idSupport
-
-	// Only enqueueDue uses these.
-	locked  lockedRows
-	backlog bool // the latest batch was full, and none of its rows has failed
+	locked   lockedRows // only enqueueDue uses it
 
 	blockedAt atomic.Pointer[time.Time] // when a batch last failed for a lock; nil if none has
 }
@@ -175,7 +172,7 @@ func (w *storeWorker) poll(ctx context.Context, from time.Time) (outlook storeOu
 	return outlook, err
 }
 
-// act enqueues due rows, and returns the time until the next poll.
+// act enqueues one batch if rows are due, and returns the time until the next poll.
 func (w *storeWorker) act(ctx context.Context, from time.Time, outlook storeOutlook) (pause time.Duration, err error) {
 	if !outlook.retry.IsZero() && !outlook.retry.After(outlook.now) {
 		select {
@@ -192,7 +189,7 @@ func (w *storeWorker) act(ctx context.Context, from time.Time, outlook storeOutl
 	if outlook.due.After(outlook.now) {
 		return min(outlook.due.Sub(outlook.now), storePoll), nil
 	}
-	done, err := w.enqueueBatches(ctx, storeClaim{from: from, due: outlook.now})
+	done, err := w.round(ctx, storeClaim{from: from, due: outlook.now}, storeBatchRows)
 	if from.IsZero() && (done.more || err != nil) { // rows may be left that are not locked
 		w.locked = lockedRows{}
 	}
@@ -203,31 +200,6 @@ func (w *storeWorker) act(ctx context.Context, from time.Time, outlook storeOutl
 		w.locked.before = outlook.now
 	}
 	return storeGather, err
-}
-
-// enqueueBatches enqueues one batch. During a backlog it enqueues a second one concurrently, like another
-// replica, because the process and the server would otherwise wait for each other in turn.
-func (w *storeWorker) enqueueBatches(ctx context.Context, claim storeClaim) (storeResult, error) {
-	var second storeResult
-	var secondErr error
-	var running sync.WaitGroup
-	if w.backlog && !w.db.OneWriter && !w.isContended() {
-		running.Go(func() { second, secondErr = w.round(ctx, claim, storeBatchRows) })
-	}
-	done, err := w.round(ctx, claim, storeBatchRows)
-	running.Wait()
-	done.advanced += second.advanced
-	done.failed += second.failed
-	done.more = done.more || second.more
-	err = cmp.Or(err, secondErr)
-	w.backlog = err == nil && done.more && done.failed == 0
-	return done, err
-}
-
-// isContended reports whether a batch has recently failed for a lock.
-func (w *storeWorker) isContended() bool {
-	blockedAt := w.blockedAt.Load()
-	return blockedAt != nil && time.Since(*blockedAt) < blockedMemory
 }
 
 var (

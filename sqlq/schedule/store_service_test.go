@@ -193,34 +193,6 @@ func TestStoreServe_ReleasesTheSQLiteWriterBetweenBatches(t *testing.T) {
 	}, sqltest.SQLite)
 }
 
-func TestStoreServe_OverlapsTwoBatchesOnlyDuringABacklog(t *testing.T) {
-	eachStoreOnFakeClock(t, func(t *testing.T, p *storeProcess) {
-		const n = 3*storeBatchRows + 1
-		p.putMany("", n, Every(time.Minute))
-		var mu sync.Mutex
-		var running int
-		var overlaps []int
-		p.To = hookedQueue{p.queue, func(_ []settle.Message, publish func() error) error {
-			mu.Lock()
-			running++
-			overlaps = append(overlaps, running)
-			mu.Unlock()
-			time.Sleep(time.Millisecond) // until any other batch has been claimed
-			mu.Lock()
-			running--
-			mu.Unlock()
-			return publish()
-		}}
-		serveStore(t, p.Store)
-		elapse(61 * time.Second)
-		require.Len(t, p.jobsAfter(0), n)
-		assert.Len(t, p.runs(time.Now()), n, "one job for each schedule")
-		mu.Lock()
-		defer mu.Unlock()
-		assert.Equal(t, []int{1, 1, 2, 1}, overlaps)
-	}, serverKinds...)
-}
-
 func TestStoreServe_PollsOnceASecondWhileIdle(t *testing.T) {
 	eachStoreOnFakeClock(t, func(t *testing.T, p *storeProcess) {
 		p.putMany("", 300, Every(time.Hour))
