@@ -47,10 +47,8 @@ func EncodeHeaders(m *settle.Message) (any, error) {
 	if n == 0 {
 		return nil, nil
 	}
-	if len(m.Headers) == 0 {
-		if text, ok := encodePlainFields(fields); ok {
-			return text, nil
-		}
+	if text, ok := encodePlainHeaders(m.Headers, fields); ok {
+		return text, nil
 	}
 	plain := make(map[string]any, n)
 	for name, v := range m.Headers {
@@ -86,28 +84,31 @@ func EncodeHeaders(m *settle.Message) (any, error) {
 	return strings.TrimSuffix(out.String(), "\n"), nil
 }
 
-// sortedFields are the indexes of fieldHeaders in the order that encoding/json writes them.
-var sortedFields = func() (order [len(fieldHeaders)]int) {
-	for i := range order {
-		order[i] = i
-	}
-	slices.SortFunc(order[:], func(a, b int) int { return strings.Compare(fieldHeaders[a], fieldHeaders[b]) })
-	return order
-}()
-
-// encodePlainFields is the fast path of [EncodeHeaders]. It returns false if a field needs escaping.
-func encodePlainFields(fields [len(fieldHeaders)]*string) (string, bool) {
-	out := make([]byte, 0, 256)
-	for _, i := range sortedFields {
-		value := *fields[i]
-		if value == "" {
-			continue
-		}
-		if !keylookup.NeedsNoEscape(value) {
+// encodePlainHeaders is the fast path of [EncodeHeaders], for strings that need no escaping. It returns false
+// for anything else.
+func encodePlainHeaders(h settle.Headers, fields [len(fieldHeaders)]*string) (string, bool) {
+	type header struct{ name, value string }
+	all := make([]header, 0, 8)
+	for name, value := range h {
+		text, ok := value.(string)
+		if !ok || !keylookup.NeedsNoEscape(name) || slices.Contains(fieldHeaders[:], name) {
 			return "", false
 		}
-		out = append(append(append(out, `,"`...), fieldHeaders[i]...), `":"`...)
-		out = append(append(out, value...), '"')
+		all = append(all, header{name, text})
+	}
+	for i, value := range fields {
+		if *value != "" {
+			all = append(all, header{fieldHeaders[i], *value})
+		}
+	}
+	slices.SortFunc(all, func(a, b header) int { return strings.Compare(a.name, b.name) }) // like encoding/json
+	out := make([]byte, 0, 256)
+	for _, one := range all {
+		if !keylookup.NeedsNoEscape(one.value) {
+			return "", false
+		}
+		out = append(append(append(out, `,"`...), one.name...), `":"`...)
+		out = append(append(out, one.value...), '"')
 	}
 	out[0] = '{'
 	return string(append(out, '}')), true

@@ -1,6 +1,8 @@
 package schema
 
 import (
+	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -28,5 +30,31 @@ func FuzzDecodeHeaders_FastPathMatchesJSON(f *testing.F) {
 			require.NoError(t, err)
 			assert.Equal(t, slow, fast)
 		}
+	})
+}
+
+func FuzzEncodeHeaders_FastPathMatchesJSON(f *testing.F) {
+	for _, name := range []string{"a", "zz", "", `"`, "é", fieldHeaders[0]} {
+		f.Add(name, "<1>", "report")
+	}
+	f.Add("a", `\`, "report")
+	f.Add("a", "", "\n")
+	f.Fuzz(func(t *testing.T, name, value, id string) {
+		m := &settle.Message{Headers: settle.Headers{name: value, "m": "2"}}
+		*fieldsOf(m)[0] = id
+		fast, ok := encodePlainHeaders(m.Headers, fieldsOf(m))
+		if !ok {
+			require.NotEqual(t, []string{"zz", "<1>", "report"}, []string{name, value, id}, "these are plain")
+			return
+		}
+		want := map[string]string{name: value, "m": "2"}
+		if id != "" {
+			want[fieldHeaders[0]] = id
+		}
+		var slow strings.Builder
+		encoder := json.NewEncoder(&slow)
+		encoder.SetEscapeHTML(false)
+		require.NoError(t, encoder.Encode(want))
+		assert.Equal(t, slow.String(), fast+"\n")
 	})
 }
