@@ -305,8 +305,8 @@ func (r *storeRound) publishEach(ctx context.Context, tx driver.Execer, b *store
 
 // publish publishes the jobs of rows of b. Each retry gets more time, because the target may only be slow.
 func (r *storeRound) publish(ctx context.Context, tx driver.Execer, b *storeBatch, all ...*rowRuns) error {
-	var jobs []settle.Message
-	var rows []*storedRow
+	jobs := make([]settle.Message, 0, len(all))
+	rows := make([]*storedRow, 0, len(all))
 	var failures int64
 	for _, runs := range all {
 		rows = append(rows, runs.row)

@@ -29,7 +29,7 @@ type idSupport struct {
 // duplicates. It changes the rows only if it succeeds.
 func (w *storeWorker) publishLinked(ctx context.Context, tx driver.Execer, rows []*storedRow, jobs []settle.Message) (skipped int, err error) {
 	runs := make([]storedRun, len(jobs))
-	ofRow := make(map[string][]int) // indexes of jobs
+	ofRow := make(map[string][]int, len(rows)) // indexes of jobs
 	for i, m := range jobs {
 		name := m.Headers.Get(headerSchedule)
 		runs[i] = storedRun{instant: stamp(m.Headers.Get(headerInstant)), queue: m.To}
