@@ -40,7 +40,7 @@ var brokerFeatures = []feature{
 	{name: "`settle publish`", via: viaCommand, size: 500, settle: brokerCommand("publish", "{queue}", "-"), plain: fillQueue},
 	{name: "`settle status`", via: viaCommand, size: 500, shares: "backlog", setUp: fillQueue, settle: brokerCommand("status", "{queue}"), plain: countRaw},
 	{name: "`settle dead list`", via: viaCommand, size: 50, setUp: fillDead, settle: brokerCommand("dead", "list", "{dead}"), plain: consumeRaw},
-	{name: "`settle dead redrive`", via: viaCommand, size: 50, setUp: fillDead, settle: brokerCommand("dead", "redrive", "{dead}"), plain: forwardRaw},
+	{name: "`settle dead redrive`", via: viaCommand, size: 50, setUp: fillDead, settle: brokerCommand("dead", "redrive", "-all", "{dead}"), plain: forwardRaw},
 }
 
 // delayFeatures do not concern Kafka.

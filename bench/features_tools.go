@@ -23,7 +23,7 @@ const (
 	firstPage  = " LIMIT 50"
 
 	countQueues = "SELECT queue, COUNT(*), COUNT(processed_at), MIN(retry_after) FROM bench_jobs GROUP BY queue"
-	countCauses = "SELECT cause, COUNT(*) FROM bench_jobs WHERE "
+	countCauses = "SELECT COALESCE(cause, ''), COUNT(*) FROM bench_jobs WHERE "
 	findOrder   = "SELECT id FROM bench_jobs WHERE payload LIKE '%1000007%'"
 	allJobs     = "SELECT * FROM bench_jobs WHERE "
 	allControls = "SELECT * FROM bench_settle_control"

@@ -222,8 +222,10 @@ func (b *storedBench) enqueueMany(ctx context.Context, n int) error {
 
 // burst makes all schedules due, and times their enqueue.
 func (b *storedBench) burst(ctx context.Context, n int) (storedLoad, error) {
-	due := leapDays.Next(time.Now().AddDate(-4, 0, 0)).UTC() // a worker would correct a time that is no instant
-	err := b.exec(ctx, fmt.Sprintf("UPDATE %s SET next_instants = '%s', due_at = %d", storedTable, due.Format(time.RFC3339), due.UnixMicro()))
+	due := time.Now().Truncate(time.Minute).UTC()
+	yearly := due.Format("4 15 2 1 *") // a worker would correct a time that is no instant
+	err := b.exec(ctx, fmt.Sprintf("UPDATE %s SET times = '%s', zone = 'UTC', next_instants = '%s', due_at = %d",
+		storedTable, yearly, due.Format(time.RFC3339), due.UnixMicro()))
 	if err != nil {
 		return storedLoad{}, err
 	}
