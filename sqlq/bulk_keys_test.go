@@ -420,6 +420,27 @@ func TestEnqueue_ManyKeysCommitOnceIfHoldersChange(t *testing.T) {
 	})
 }
 
+func TestEnqueue_CancelAfterAFailedSetRejectsNoMessage(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		var afterRead, afterWrite func()
+		b.DB = meddlingPool{meddling{b.DB, &afterRead}, b.DB}
+		b.Durable = meddlingPool{meddling{b.Durable, &afterWrite}, b.Durable}
+		q := sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
+		msgs := keyedMessages(keyScopes["replace"], "k", "", 9)
+		held := b.enqueue(t, "own", q, msgs...)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		afterRead = func() {
+			sqltest.Exec(t, b.Database, "DELETE FROM jobs WHERE id = "+held[4].ID)
+			afterWrite = cancel
+		}
+		for i, err := range settle.PublishErrors(q.Publish(ctx, msgs...), len(msgs)) {
+			assert.ErrorIs(t, err, context.Canceled, i)
+			assert.False(t, settle.IsPermanent(err), "message %d: %v", i, err)
+		}
+	})
+}
+
 func TestEnqueueIn_ManyKeysLockOnlyTheirHolders(t *testing.T) {
 	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
 		for name, scope := range keyScopes {

@@ -44,7 +44,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 				})
 			})
 		})
-		if err != nil && sets && ctx.Err() == nil && database.Classify(q.db, err).Undone() && forgetHolders(todo) {
+		// The rejection of a set names none of its rows, so it is no result even if ctx has ended.
+		undone := err != nil && sets && database.Classify(q.db, err).Undone() && (ctx.Err() == nil || q.db.Refuses(err))
+		if undone && forgetHolders(todo) {
 			continue
 		}
 		bad, _ := errors.AsType[*driver.StepError](err)
@@ -70,7 +72,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 				return nil
 			}
 			continue
-		case sets && ctx.Err() == nil && database.Classify(q.db, err).Undone():
+		case undone:
 			separate(todo)
 			return q.commitParts(ctx, in, err, todo)
 		case noRow && !driver.IsUnsure(err) && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
