@@ -441,6 +441,26 @@ func TestEnqueue_CancelAfterAFailedSetRejectsNoMessage(t *testing.T) {
 	})
 }
 
+func TestEnqueue_ManyKeysReportAReplacementThatTheTableRejects(t *testing.T) {
+	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
+		blob, instant := "blob", "datetime(6)"
+		if b.Dialect.Name() == sqltest.Postgres {
+			blob, instant = "bytea", "timestamptz"
+		}
+		sqltest.Exec(t, b.Database, "CREATE TABLE tasks (id serial PRIMARY KEY, body "+blob+", lane bigint NOT NULL, once varchar(100) UNIQUE, busy "+instant+")")
+		q := engine.NewQueue(b.Database, sqlq.Table{Name: "tasks", ID: "id", Payload: "body", Key: "lane", Unique: "once", LockedUntil: "busy"})
+		msgs := make([]settle.Message, 9)
+		for i := range msgs {
+			msgs[i] = settle.Message{Key: "1", Unique: settle.Unique{Key: fmt.Sprint("k", i), Replace: true}}
+		}
+		b.enqueue(t, "own", q, msgs[0])
+		msgs[0].Key = "" // which is NULL
+		errs := settle.PublishErrors(q.Publish(t.Context(), msgs...), len(msgs))
+		assert.True(t, settle.IsPermanent(errs[0]), "%v", errs[0])
+		assert.Equal(t, make([]error, 8), errs[1:])
+	})
+}
+
 func TestEnqueueIn_ManyKeysLockOnlyTheirHolders(t *testing.T) {
 	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
 		for name, scope := range keyScopes {

@@ -189,8 +189,8 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		steps = o.guard(steps, in.guards.before(o, ex))
 		o.written = 0
 		steps = o.countWritten(in, steps, -1)
-		switch {
-		case n > 1, o.late:
+		switch _, fitsSet := in.shapeOf(o); {
+		case n > 1, o.late && fitsSet:
 			steps = in.setSteps(steps, rows[i:i+n], ex)
 			sets = true
 		case o.Unique != nil && o.Unique.Waiting:

@@ -28,8 +28,8 @@ type outgoing struct {
 
 	single bool  // the row must not be part of a set
 	looked bool  // [Queue.findHolders] has found the key free, or its holder
-	late   bool  // the row has been moved behind later ones, and must not wait for its holder
-	holder any   // the id of that row
+	holder any   // the id of that holder
+	late   bool  // the row has been moved behind later ones, and its set must not wait for a holder
 	probes bool  // see [KeyGuards]
 	pins   int64 // 1: see [KeyGuards]
 
