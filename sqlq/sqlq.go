@@ -77,13 +77,19 @@
 // A call inserts many rows per statement, and needs memory in proportion to its messages. Each
 // message gets a statement of its own in these cases:
 //
-//   - It has Unique.For, Unique.Replace or the scope UniqueWhileWaiting. On MySQL, MariaDB and
-//     SQLite, any unique key has that effect.
-//   - An outbox call includes a unique key, or the database generates the outbox's ids.
+//   - It has a unique key, and the call has fewer than eight keys of that kind or repeats the key.
+//     In a queue on PostgreSQL, keys with the default scope and without Unique.For are exempt.
+//   - Its Unique.Replace or UniqueWhileWaiting key belongs to a job that has started.
+//   - It has Unique.For in an outbox, or a new such key in your transaction on MySQL or MariaDB.
+//   - The database generates the outbox's ids.
 //   - On PostgreSQL, the table has a rule or a BEFORE INSERT row trigger.
-//   - On MySQL and MariaDB, the table is not InnoDB, or Enqueue needs ids and a BEFORE INSERT trigger
-//     may exist.
-//   - On SQLite, the table has an ON CONFLICT clause, or a trigger whose text contains INSERT.
+//   - On MySQL and MariaDB, Enqueue needs ids and a BEFORE INSERT trigger may exist.
+//   - On SQLite, it has a unique key, or the table has an ON CONFLICT clause or a trigger whose text
+//     contains INSERT.
+//
+// If another transaction takes or frees one of the keys during the call, the messages are repeated one
+// by one. The caller gets no error, but PostgreSQL logs one: a duplicate key, "could not obtain lock", or
+// "a unique key has changed".
 //
 // A call starts immediately unless several commits are already running (one on SQLite). It then joins
 // the next group, which starts within 50 ms. If the database rejects a group, each call runs again
