@@ -80,6 +80,8 @@ func TestDeadLetters_SetSparesOneThatFailedAgain(t *testing.T) {
 					backdate(t, db, table, "retry_after")
 					letters := list(t, dead, deadletter.Query{})
 					again := letters[1].ID
+					// Another one of its set fails no earlier, as in a column of whole seconds.
+					sqltest.Exec(t, db, fmt.Sprintf("UPDATE %s SET retry_after = created_at WHERE id = %s", table, letters[2].ID))
 					results := make(map[string]error)
 					query := deadletter.Query{Done: func(l *deadletter.Letter, err error) { results[l.ID] = err }}
 					require.NoError(t, dead.Walk(t.Context(), query, func(l *deadletter.Letter) deadletter.Action {

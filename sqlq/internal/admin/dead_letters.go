@@ -121,7 +121,8 @@ type deadStore struct {
 	moves bool           // a redrive moves the row between tables
 	body  any            // the new payload of redriven rows, or nil
 	one   deadChanges
-	set   deadChanges // for the ids :among
+	set   deadChanges       // for the ids :among
+	lock  *schema.Statement // see lockSets; nil without a RetryAfter column
 }
 
 // deadRow is one dead letter and the action to apply to it.

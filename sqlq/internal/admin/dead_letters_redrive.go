@@ -30,8 +30,12 @@ func (at *deadStore) build(isTable bool) (err error) {
 	l := at.l
 	at.moves = isTable
 	free := l.Mine("") + at.unheld("") + at.notFailedAgain()
+	listed := allOf(l.Among(""), unindexed(free))
 	if at.one, err = at.compile(allOf(l.Q(schema.RoleID)+" = "+l.In(schema.RoleID, ":id"), free)); err == nil {
-		at.set, err = at.compile(allOf(l.Among(""), unindexed(free)))
+		at.set, err = at.compile(listed)
+	}
+	if d := schema.DialectOf(l); err == nil && l.Has(schema.RoleRetryAfter) {
+		at.lock, err = schema.CompileStatement(d, d.NoWait(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s", l.Out(schema.RoleID, ""), l.Out(schema.RoleRetryAfter, ""), l.Ref(), listed)))
 	}
 	if err != nil {
 		return at.failed("preparing", err)
@@ -241,6 +245,9 @@ func (at *deadStore) sets(todo []*deadRow) (all [][]*deadRow) {
 func (at *deadStore) applySets(ctx context.Context, sets [][]*deadRow) error {
 	db := at.q.db
 	return database.CommitLimited(ctx, db, func(ex driver.Execer) error {
+		if err := at.lockSets(ctx, ex, sets); err != nil {
+			return err
+		}
 		var steps []driver.Step
 		counts := make([]setCounts, len(sets))
 		for i, set := range sets {
@@ -270,6 +277,42 @@ func (at *deadStore) applySets(ctx context.Context, sets [][]*deadRow) error {
 	})
 }
 
+// lockSets locks the rows of each set of several, and compares each with its own time of failure. The statements
+// of a set know only the latest of those times. It returns errOneByOne if a row has changed or cannot be locked.
+func (at *deadStore) lockSets(ctx context.Context, ex driver.Execer, sets [][]*deadRow) error {
+	unconfirmed := make(map[any]*deadRow)
+	var steps []driver.Step
+	for _, set := range sets {
+		if len(set) == 1 || at.lock == nil {
+			continue
+		}
+		for _, b := range set {
+			unconfirmed[schema.MapKey(b.id)] = b
+		}
+		steps = append(steps, driver.Step{SQL: at.lock.SQL, Args: at.lock.Args(at.valuesOf(set)), ByID: true, Rows: func(rows driver.Rows) error {
+			for rows.Next() {
+				var id any
+				var due int64
+				if err := rows.Scan(&id, &due); err != nil {
+					return err
+				}
+				if b := unconfirmed[schema.MapKey(id)]; b != nil && due <= b.due {
+					delete(unconfirmed, schema.MapKey(id))
+				}
+			}
+			return rows.Err()
+		}})
+	}
+	if len(steps) == 0 {
+		return nil
+	}
+	err := ex.Batch(database.StatementContext(ctx, at.q.db), steps)
+	if err == nil && len(unconfirmed) > 0 || err != nil && at.q.db.Answered(err) { // also for an account that may only delete
+		return errOneByOne
+	}
+	return err
+}
+
 // misfit returns why a dead letter cannot be stored at its destination.
 func (at *deadStore) misfit(b *deadRow) error {
 	to := b.letter.To
@@ -295,22 +338,28 @@ type setCounts struct {
 	gone   int64 // removed from the dead letters
 }
 
+// valuesOf returns the parameters of a set's statements.
+func (at *deadStore) valuesOf(set []*deadRow) *schema.Values {
+	first := set[0]
+	vs := &schema.Values{ID: first.id, Until: first.due, Group: at.l.GroupValue, Dead: first.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
+	ids := make([]any, len(set))
+	for i, b := range set {
+		ids[i] = b.id
+		vs.Until = max(vs.Until, b.due)
+	}
+	vs.Among = schema.DialectOf(at.l).List(ids)
+	return vs
+}
+
 // steps returns the statements that change a set. They fill n.
 func (at *deadStore) steps(set []*deadRow, n *setCounts) (all []driver.Step) {
-	first := set[0]
-	vs := schema.Values{ID: first.id, Until: first.due, Group: at.l.GroupValue, Dead: first.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
-	statements := at.one[first.action]
+	vs := at.valuesOf(set)
+	statements := at.one[set[0].action]
 	if len(set) > 1 {
-		ids := make([]any, len(set))
-		for i, b := range set {
-			ids[i] = b.id
-			vs.Until = max(vs.Until, b.due)
-		}
-		vs.Among = schema.DialectOf(at.l).List(ids)
-		statements = at.set[first.action]
+		statements = at.set[set[0].action]
 	}
 	for i, st := range statements {
-		step := driver.Step{SQL: st.SQL, Args: st.Args(&vs), ByID: true}
+		step := driver.Step{SQL: st.SQL, Args: st.Args(vs), ByID: true}
 		switch i {
 		case len(statements) - 1:
 			step.Touched = func(rows int64) { n.gone = rows }
