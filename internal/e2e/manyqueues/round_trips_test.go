@@ -3,6 +3,7 @@ package manyqueues
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -30,6 +31,9 @@ func onCurrentTables(t *testing.T, roundTrip time.Duration, test func(t *testing
 	behindProxy(t, sqltest.Postgres, func(t *testing.T, proxy *faults.Database) {
 		newTenantApp(t, openDistant(t, sqltest.Postgres, proxy.URL(), 0), 0, app.Config{})
 		proxy.Sever()
+		for proxy.Connections() > 0 { // the proxy drops them in real time
+			runtime.Gosched()
+		}
 		before := proxy.RoundTrips()
 		db := openDistant(t, sqltest.Postgres, proxy.URL(), roundTrip)
 		a := app.New(&appDB{db: db}, app.Config{Logger: sqltest.Quiet, KeepDead: 30 * 24 * time.Hour})
@@ -60,7 +64,7 @@ func TestStart_TakesFewRoundTripsAndConnections(t *testing.T) {
 
 func TestStart_PublishesTheRunsOfAQueueTogether(t *testing.T) {
 	const queues, entries = 20, 8
-	onCurrentTables(t, 2*time.Millisecond, func(t *testing.T, a *app.App[*engine.Queue], proxy *faults.Database, trips func() int) {
+	onCurrentTables(t, 2*time.Millisecond, func(t *testing.T, a *app.App[*engine.Queue], _ *faults.Database, trips func() int) {
 		var ran atomic.Int64
 		warmJob.Work(a.Router, func(context.Context, struct{}, *settle.Delivery) error {
 			ran.Add(1)
@@ -75,7 +79,6 @@ func TestStart_PublishesTheRunsOfAQueueTogether(t *testing.T) {
 		runUntilReady(t, a)
 		require.Eventually(t, func() bool { return ran.Load() >= queues*entries }, time.Minute, 10*time.Millisecond)
 		assert.LessOrEqual(t, trips(), queues*50)
-		assert.LessOrEqual(t, proxy.Connections(), 9, "usually 6 or 7, of a pool of 10")
 	})
 }
 

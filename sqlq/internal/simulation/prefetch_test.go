@@ -223,13 +223,16 @@ func (f *farQueue[Q]) holdWaiting() (jobs []int, unblock func()) {
 	f.awaitStarts(1)
 	require.ErrorIs(f.t, any(f.consumed[0]).(jobAdmin).Cancel(f.t.Context(), "1000000"), sqlq.ErrNotFound) // a first call reads the catalog
 	f.awaitStarts(last)
-	time.Sleep(3 * roundTrip) // a claim
 	for n := range last + farWorkers/2 {
 		if !f.hasStarted(n) {
-			require.True(f.t, f.isLeased(n), "job %d", n)
 			jobs = append(jobs, n)
 		}
 	}
+	// The claim takes longer on a connection that is new, or has not prepared it.
+	for end := f.now() + 10*roundTrip; slices.ContainsFunc(jobs, func(n int) bool { return !f.isLeased(n) }); time.Sleep(roundTrip / 5) {
+		require.Less(f.t, f.now(), end, "jobs %v are not claimed ahead", jobs)
+	}
+	time.Sleep(roundTrip / 5) // until the process has the reply
 	return jobs, unblock
 }
 
@@ -312,7 +315,7 @@ func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 		"Prefetch Workers": {options: settle.Options{Prefetch: farWorkers}},
 		"no MaxCrashes":    {options: settle.Options{MaxCrashes: app.Off}},
 		"FIFO":             {table: func(table *sqlq.Table) { table.FIFO, table.Priority = true, "" }},
-		"longer jobs":      {short: 20 * roundTrip},
+		"longer jobs":      {short: 80 * roundTrip}, // even if a sampled claim opens a connection
 		"queue with one attempt, and a type with more": {options: settle.Options{MaxAttempts: 1}},
 		"type with one attempt": {enqueue: func(f far) {
 			f.enqueue(plannedJob, 0, last)
