@@ -175,7 +175,7 @@ func fillWith(columns, values string) task {
 var (
 	fillRetries   = fillWith("queue, attempt, cause, retry_after", "'bench', 2, CONCAT('order ', d.i, ': timeout'), {later}")
 	fillCompleted = fillWith("queue, attempt, final_state, processed_at", "'bench', 2, 'succeeded', {now}")
-	fillLetters      = fillWith("queue, attempt, final_state, cause, retry_after", "'bench.dead', 2, 'dead', CONCAT('order ', d.i, ': timeout'), {now}")
+	fillLetters   = fillWith("queue, attempt, final_state, cause, retry_after", "'bench.dead', 2, 'dead', CONCAT('order ', d.i, ': timeout'), {now}")
 )
 
 func fillHistory(ctx context.Context, b *featureBench, n int) error {
