@@ -203,7 +203,7 @@ func (p *policy) tableAllows(t *ticket, now time.Time) bool {
 		return true
 	case t.Class == App && p.size > 2 && of.running[App] >= p.size-1:
 		return false
-	case of.silent.IsZero() || now.Sub(of.silent) < overdueAfter:
+	case !of.isSilent(now):
 		return true
 	case t.Class == Poll && of.running[Poll] > 0:
 		return false
@@ -251,8 +251,13 @@ func (t *table) ask(now time.Time) {
 	}
 }
 
-// answer records the end of such a statement. unblocked means that it succeeded or failed quickly. Only then
-// does the table count as responding, because a slow failure may be a lock timeout.
+// isSilent reports whether the table has not responded for overdueAfter.
+func (t *table) isSilent(now time.Time) bool {
+	return !t.silent.IsZero() && now.Sub(t.silent) >= overdueAfter
+}
+
+// answer records the end of such a statement. unblocked means that it succeeded, or failed quickly on a table that
+// was not silent. Only then does the table count as responding, because any other failure may be a timeout.
 func (t *table) answer(unblocked bool, now time.Time) {
 	t.asking--
 	switch {

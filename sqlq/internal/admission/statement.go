@@ -77,8 +77,8 @@ func (s *Statement) End(succeeded bool) {
 	s.ended = true
 	now := time.Now()
 	took := now.Sub(s.sent)
-	if s.isTimed() && s.ticket.table != nil {
-		s.ticket.table.answer(succeeded || took < overdueAfter/2, now)
+	if of := s.ticket.table; s.isTimed() && of != nil {
+		of.answer(succeeded || took < overdueAfter/2 && !of.isSilent(now), now)
 	}
 	if succeeded {
 		l.answered = now
