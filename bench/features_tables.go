@@ -200,9 +200,6 @@ func statement(text string) task {
 	}
 }
 
-// analyze updates the statistics of bench_jobs.
-func analyze(ctx context.Context, b *featureBench, _ int) error { return b.refresh(ctx, true) }
-
 // hasRows returns a check that a table has the given multiple of n rows. from may end in a WHERE clause.
 func hasRows(from string, multiple int) task {
 	return func(ctx context.Context, b *featureBench, n int) error {

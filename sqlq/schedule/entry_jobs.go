@@ -86,8 +86,8 @@ func (r *runner) addJobs(ctx context.Context, entries []*entryState, all []Statu
 		links[i], all[i].LastJob.Err = h.link(ctx, p)
 		table := links[i].jobTable
 		readers[table], _ = p.To.(jobReader)
-		for _, id := range links[i].jobIDs() {
-			ids[table] = append(ids[table], id)
+		if own := links[i].jobIDs(); len(own) > 0 {
+			ids[table] = append(ids[table], own...)
 		}
 	}
 	found := make(map[jobTable]foundJobs)

@@ -100,8 +100,8 @@ type foundJobs struct {
 func (s *Store) findJobs(ctx context.Context, t *storeTable, ex driver.Execer, rows []*storedRow) map[jobTable]foundJobs {
 	wanted := make(map[jobTable][]string)
 	for _, r := range rows {
-		for _, id := range r.jobIDs() {
-			wanted[r.jobTable] = append(wanted[r.jobTable], id)
+		if ids := r.jobIDs(); len(ids) > 0 {
+			wanted[r.jobTable] = append(wanted[r.jobTable], ids...)
 		}
 	}
 	all := make(map[jobTable]foundJobs)
