@@ -516,3 +516,47 @@ func TestRecord_ManyKeysTakeFewStatements(t *testing.T) {
 		assert.Equal(t, len(pending), sqltest.One[int](t, b.Database, "SELECT COUNT(*) FROM outbox"))
 	})
 }
+
+// closingPool calls after whenever one of its connections is closed.
+type closingPool struct {
+	engine.DB
+	after *func()
+}
+
+func (p closingPool) Conn(ctx context.Context) (engine.Conn, error) {
+	conn, err := p.DB.Conn(ctx)
+	return closingConn{conn, *p.after}, err
+}
+
+type closingConn struct {
+	engine.Conn
+	after func()
+}
+
+func (c closingConn) Close() error {
+	defer c.after()
+	return c.Conn.Close()
+}
+
+func TestRecord_CancelAfterAFailedSetRejectsNoMessage(t *testing.T) {
+	services.Extended(t)
+	eachBulkKind(t, func(t *testing.T, b bulkDatabase) {
+		var afterRead func()
+		afterWrite := func() {}
+		b.DB = meddlingPool{meddling{b.DB, &afterRead}, b.DB}
+		b.Durable = closingPool{b.Durable, &afterWrite}
+		box := outbox.New(b.handle, outbox.Standard("outbox"), outbox.Options{})
+		require.NoError(t, box.CreateTable(t.Context()))
+		require.NoError(t, recordOn(t, box, nil, settle.Message{To: "reads the tables"}))
+		msgs := keyedMessages(settle.Unique{}, "k", "", 9)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		afterRead = func() {
+			require.NoError(t, recordOn(t, box, nil, msgs[4]))
+			afterWrite = cancel
+		}
+		err := box.Publisher().Publish(ctx, msgs...)
+		assert.ErrorIs(t, err, context.Canceled)
+		assert.False(t, settle.IsPermanent(err), "%v", err)
+	}, sqltest.MySQL, sqltest.MariaDB) // PostgreSQL's set skips a key that has gained a holder
+}

@@ -44,8 +44,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 				})
 			})
 		})
-		// The rejection of a set names none of its rows, so it is no result even if ctx has ended.
-		undone := err != nil && sets && database.Classify(q.db, err).Undone() && (ctx.Err() == nil || q.db.Refuses(err))
+		undone := err != nil && sets && database.RepeatsInParts(ctx, q.db, err)
 		if undone && forgetHolders(todo) {
 			continue
 		}

@@ -165,7 +165,7 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, m
 	keyed := t.probe(all, false)
 	done := false
 	if inRuns {
-		undone := func(err error) bool { return ctx.Err() == nil && database.Classify(b.db, err).Undone() }
+		undone := func(err error) bool { return database.RepeatsInParts(ctx, b.db, err) }
 		done, failed, err = b.tryRuns(ctx, t, all, nil, undone, func(work func(driver.Execer) error) error { return database.InsertStages(ctx, b.db, work) })
 	}
 	var of []int

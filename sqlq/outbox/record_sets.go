@@ -136,7 +136,7 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, s
 			switch err := b.db.Insert(ctx, false, func() []driver.Step { return t.sets.steps(all) }); {
 			case err == nil:
 				return finish()
-			case ctx.Err() != nil || !database.Classify(b.db, err).Undone():
+			case !database.RepeatsInParts(ctx, b.db, err):
 				return b.explain("recording messages", err)
 			default:
 				failed = op.Failed(len(all), err)

@@ -37,6 +37,13 @@ func (db *Database) Unavailable(err error) bool { return Classify(db, err).Unava
 // Refuses reports whether the database rejected one row, so that other rows may still succeed.
 func (db *Database) Refuses(err error) bool { return Classify(db, err).RejectsRow }
 
+// RepeatsInParts reports whether a statement for several rows, which has failed with err, is to be repeated for each.
+// A rejection names none of the rows, so it is no result even if ctx has ended.
+func RepeatsInParts(ctx context.Context, db *Database, err error) bool {
+	class := Classify(db, err)
+	return class.Undone() && (ctx.Err() == nil || class.RejectsRow)
+}
+
 // EndedWait reports whether err is a timeout, a cancellation or a deadlock.
 func EndedWait(db *Database, err error) bool {
 	class := Classify(db, err)
