@@ -107,6 +107,7 @@ var fifoTable = func() sqlq.Table {
 func lockedTable(form sqlq.Form) sqlq.Table {
 	t := keptTable()
 	t.Form = form
+	t.Priority = jobsTable().Priority // the claim index has it
 	return t
 }
 
