@@ -84,7 +84,7 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request, at addres
 		asking.Go(func() { shared, sharedErr = h.sharedQueues(ctx) })
 	}
 	asking.Go(func() { found = h.checkBackground(ctx) })
-	all, omitted, errs := h.summaries(ctx, "", summarizeBacklog)
+	all, omitted, errs := h.summaries(ctx, "", summarize)
 	view.omissions = omitted
 	backlogs := h.checkBacklogs(r.Context(), all)
 	asking.Wait()
@@ -170,24 +170,38 @@ func (v overview) FormOf(s summary) string {
 	return to.String()
 }
 
-// summaries reads the queues concurrently, and accepts cached counts. If label is not empty, it reads
-// only that queue.
+// summaries reads the depths of the queues of tables, and calls read for the other queues. It accepts cached counts.
+// If label is not empty, it reads only that queue.
+//
+// The queues of tables are all read together, so that they share statements. The database limits their connections.
 func (h *handler) summaries(ctx context.Context, label string, read func(context.Context, queue) summary) ([]summary, omissions, []error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
 	queues, omitted, errs := h.queues(ctx)
 	queues = slices.DeleteFunc(queues, func(q queue) bool { return label != "" && q.Label != label })
 	all := make([]summary, len(queues))
+	inTables := 0
 	for i, q := range queues {
 		all[i].queue = q
+		if q.jobs != nil {
+			inTables++
+		}
 	}
-	readEach(ctx, all, func(ctx context.Context, s *summary) { *s = read(ctx, s.queue) })
+	timeout := depthTimeout * time.Duration(1+(inTables-1)/parallelCounts) // large counts take turns
+	readEach(ctx, all, len(all), func(ctx context.Context, s *summary) {
+		if s.jobs != nil {
+			s.readDepth(ctx, timeout)
+		} else {
+			*s = read(ctx, s.queue)
+		}
+	})
 	return all, omitted, errs
 }
 
-// readEach calls read for the rows concurrently, and notes the age of the cached counts that it used.
-func readEach(ctx context.Context, rows []summary, read func(context.Context, *summary)) {
-	slots := make(chan struct{}, parallelCounts)
+// readEach calls read for the rows concurrently, but for at most limit queues of tables at a time. It notes the age
+// of the cached counts that read has used.
+func readEach(ctx context.Context, rows []summary, limit int, read func(context.Context, *summary)) {
+	slots := make(chan struct{}, limit)
 	var asking sync.WaitGroup
 	for i := range rows {
 		s := &rows[i]
@@ -206,10 +220,10 @@ func readEach(ctx context.Context, rows []summary, read func(context.Context, *s
 	asking.Wait()
 }
 
-// countTables adds the counts that [summarizeBacklog] has left out.
+// countTables adds the counts that [handler.summaries] has left out.
 func countTables(ctx context.Context, rows []summary) {
 	deadline := time.Now().Add(countWait)
-	readEach(ctx, rows, func(ctx context.Context, s *summary) {
+	readEach(ctx, rows, parallelCounts, func(ctx context.Context, s *summary) {
 		if s.jobs != nil && s.Counts == nil {
 			counted := summarizeUntil(ctx, s.queue, deadline)
 			s.Counts = counted.Counts
@@ -222,16 +236,8 @@ func countTables(ctx context.Context, rows []summary) {
 // summarizeDepth reads only the depth, which stays zero after an error.
 func summarizeDepth(ctx context.Context, q queue) summary {
 	s := summary{queue: q}
-	s.readDepth(ctx)
+	s.readDepth(ctx, depthTimeout)
 	return s
-}
-
-// summarizeBacklog reads what the list of problems needs. That is only the depth of a table.
-func summarizeBacklog(ctx context.Context, q queue) summary {
-	if q.jobs != nil {
-		return summarizeDepth(ctx, q)
-	}
-	return summarize(ctx, q)
 }
 
 func (h *handler) card(s summary, view *overview) card {

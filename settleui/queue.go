@@ -110,8 +110,13 @@ func (h *handler) queues(ctx context.Context) (all []queue, omitted omissions, e
 func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.TableQueue, error)) (all []queue, omitted omissions, errs []error) {
 	all = h.subscribed()
 	d := h.directory(all)
+	covered := make(map[string]bool)
+	for _, q := range all {
+		q.cover(covered)
+	}
 	add := func(q queue) {
-		if !slices.ContainsFunc(all, func(known queue) bool { return known.covers(q) }) {
+		if !covered[q.Key] {
+			q.cover(covered)
 			all = append(all, q)
 		}
 	}
@@ -158,9 +163,12 @@ func (h *handler) sources(ctx context.Context) (all []queue, err error) {
 	return all, err
 }
 
-// covers reports whether other is q itself or the group that holds q's dead letters.
-func (q queue) covers(other queue) bool {
-	return q.Name+q.suffix == other.Key || q.jobs != nil && q.deadLetter != "" && tableQueue(q.jobs.WithQueue(q.deadLetter), "").Key == other.Key
+// cover adds the keys of q and of the group that holds q's dead letters.
+func (q queue) cover(keys map[string]bool) {
+	keys[q.Name+q.suffix] = true
+	if q.jobs != nil && q.deadLetter != "" {
+		keys[tableQueue(q.jobs.WithQueue(q.deadLetter), "").Key] = true
+	}
 }
 
 // tableQueue describes a queue that this process does not consume. Without a known dead-letter

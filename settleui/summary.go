@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// depthTimeout is how long a page waits for a broker's counts. A table gets listTimeout.
+	// depthTimeout is how long a page waits for the depth of one queue.
 	depthTimeout = 2 * time.Second
 	// countWait is how long a page waits for the large counts of a table. A refresh shows the others.
 	countWait = 350 * time.Millisecond
@@ -91,7 +91,7 @@ func summarize(ctx context.Context, q queue) summary {
 	if q.jobs != nil {
 		known, err = q.jobs.CountJobs(ctx, q.deadLetter)
 	} else {
-		s.readDepth(ctx)
+		s.readDepth(ctx, depthTimeout)
 		err = s.depthErr
 		known = countsOf(s.depth, s.details)
 		for i, c := range known {
@@ -169,8 +169,8 @@ func (s *summary) tabulate(known []sqlq.JobCount) (all []count) {
 
 // readDepth reads the backlog of a source or an outbox. It stays zero after an error, and if the source
 // cannot report it.
-func (s *summary) readDepth(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
+func (s *summary) readDepth(ctx context.Context, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var d settle.Depth
 	var details backlog.Details
@@ -321,7 +321,7 @@ func (h *handler) loadStatus(ctx context.Context, t *tabs, deadline time.Time) {
 	}
 	if counted.jobs != nil {
 		partial, _ := countcache.AllowUntil(ctx, deadline) // the state does not depend on the size of a backlog
-		counted.readDepth(partial)
+		counted.readDepth(partial, depthTimeout)
 		counted.jobs = nil // the tabs show no alerts, so readFleet need not search for their jobs
 	}
 	f, _ := h.readFleet(ctx, []summary{counted}, findings{}) // the status then omits the workers

@@ -2,6 +2,7 @@ package settleui_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -226,5 +227,45 @@ func TestOverview_LinksToTheCardsOfManySubscriptions(t *testing.T) {
 		paused := v.open("?queue=jobs/tenant-1").submit()
 		assert.Regexp(t, `Subscriptions in this process .* jobs/tenant-1 sqlite paused`, paused.text())
 		assert.NotContains(t, paused.text(), "tenant-10")
+	})
+}
+
+// gatheringTable answers Depth only once all of its queues have asked, and counts the queues that it opens.
+type gatheringTable struct {
+	*engine.Queue
+	missing, opened *atomic.Int64
+	all             chan struct{}
+}
+
+func (g gatheringTable) WithQueue(name string) sqlq.Browser {
+	g.opened.Add(1)
+	g.Queue = g.Queue.WithQueue(name).(*engine.Queue)
+	return g
+}
+
+func (g gatheringTable) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	if g.missing.Add(-1) == 0 {
+		close(g.all)
+	}
+	select {
+	case <-g.all:
+		return g.Queue.Depth(ctx, deadLetter)
+	case <-ctx.Done():
+		return settle.Depth{}, errors.New("asked alone")
+	}
+}
+
+func TestOverview_AsksForTheDepthsOfATableTogether(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		const queues = 40
+		for i := range queues {
+			d.publish(1, settle.Message{To: fmt.Sprint("tenant-", i)})
+		}
+		table := gatheringTable{d.emails.Queue, new(atomic.Int64), new(atomic.Int64), make(chan struct{})}
+		table.missing.Store(queues)
+		text := d.standalone(settleui.Options{Tables: []sqlq.Browser{table}}).open("").text()
+		assert.Contains(t, text, "tenant-0")
+		assert.NotContains(t, text, "asked alone")
+		assert.Less(t, table.opened.Load(), int64(5*queues))
 	})
 }
