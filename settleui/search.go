@@ -160,10 +160,11 @@ func (h *handler) searchLists(ctx context.Context, search address, queues []queu
 		})
 	}
 	completedOf := func(queue int) *matches { return &lists[queue*len(states)+slices.Index(states, sqlq.JobCompleted)] }
-	isScanned := make([]bool, len(queues))
+	isSkipped := make(map[queueState]bool)
+	var failed []matches
 	for j, scan := range scans {
-		for _, i := range scan.queues {
-			isScanned[i] = true
+		if err := scan.skipLists(ctx, queues, states, isSkipped); err != nil {
+			failed = append(failed, matches{Label: "table " + queues[scan.queues[0]].jobs.Table().Name, State: "all states", err: err})
 		}
 		at := search
 		var resumes bool
@@ -184,13 +185,13 @@ func (h *handler) searchLists(ctx context.Context, search address, queues []queu
 			at.Source = q.Key
 			at.State = string(state)
 			var resumes bool
-			if at.After, resumes = from.Stopped[listKey(at)]; (begins || resumes) && (state != sqlq.JobCompleted || !isScanned[i]) {
+			if at.After, resumes = from.Stopped[listKey(at)]; (begins || resumes) && !isSkipped[queueState{i, state}] {
 				ask(i*len(states)+j, listKey(at), func() matches { return h.findMatches(ctx, q, at, matchesShown, limits) })
 			}
 		}
 	}
 	asking.Wait()
-	return lists, next
+	return append(lists, failed...), next
 }
 
 // add adds the hits, errors and hints of the lists to the page.

@@ -14,7 +14,7 @@ import (
 )
 
 // This file searches the completed jobs of a table's queues in one scan. They are most of its rows, and the
-// list of each queue would read the same pages again.
+// list of each queue would read the same pages again. It also finds the other lists that are empty.
 
 // scanPage is the most matches that one call of a scan reads.
 const scanPage = 100
@@ -47,6 +47,42 @@ func scansOf(at address, queues []queue, states []sqlq.JobState) (scans []tableS
 		scan.queues = append(scan.queues, i)
 	}
 	return slices.DeleteFunc(scans, func(scan tableScan) bool { return len(scan.queues) < 2 })
+}
+
+// queueState is one list of a search. queue is an index of the searched queues.
+type queueState struct {
+	queue int
+	state sqlq.JobState
+}
+
+// skipLists marks the lists that the scan replaces, and those that it finds empty within scanTime.
+func (scan tableScan) skipLists(ctx context.Context, queues []queue, states []sqlq.JobState, isSkipped map[queueState]bool) error {
+	var lists []queueState
+	var sections []action.Section
+	for _, i := range scan.queues {
+		for _, state := range states {
+			group := queues[i].jobs.Table().GroupValue
+			if state == sqlq.JobDead {
+				group = queues[i].deadLetter
+			}
+			lists = append(lists, queueState{i, state})
+			sections = append(sections, action.Section{Group: group, State: state})
+		}
+	}
+	var vacant map[action.Section]bool
+	var err error
+	ctx, cancel := context.WithTimeout(ctx, scanTime)
+	defer cancel()
+	if len(states) > 1 {
+		vacant, err = action.ReaderOf(queues[scan.queues[0]].jobs).Vacant(ctx, sections)
+	}
+	for i, list := range lists {
+		isSkipped[list] = list.state == sqlq.JobCompleted || vacant[sections[i]]
+	}
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
 }
 
 // scanMatches is like findMatches for the completed jobs of a scan's queues. It calls list for the result of

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -160,5 +161,46 @@ func TestSearch_ScansTheCompletedJobsOfAllQueuesTogether(t *testing.T) {
 		rest := first.follow("Continue the search").text()
 		assert.Contains(t, rest, "oldest hit")
 		assert.NotContains(t, rest, "second hit")
+	})
+}
+
+// listedTable records the lists that are read.
+type listedTable struct {
+	*engine.Queue
+	lists *sync.Map
+}
+
+func (l listedTable) WithQueue(name string) sqlq.Browser {
+	return listedTable{l.Queue.WithQueue(name).(*engine.Queue), l.lists}
+}
+
+func (l listedTable) Jobs(ctx context.Context, q sqlq.JobQuery) (sqlq.JobPage, error) {
+	l.lists.Store(l.Table().GroupValue+" "+string(q.State), true)
+	return l.Queue.Jobs(ctx, q)
+}
+
+func TestSearch_SkipsEmptyLists(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		d.publish(1, settle.Message{To: "idle", Body: []byte("completed hit")})
+		_, err := d.emails.Database().DB.Exec(t.Context(), "UPDATE jobs SET processed_at = 1")
+		require.NoError(t, err)
+		d.publish(1, settle.Message{Body: []byte("ready hit")})
+		d.publish(1, settle.Message{To: "emails.dead", Body: []byte("dead hit")})
+		d.publish(1, settle.Message{To: "later", Delay: time.Hour, Body: []byte("scheduled hit")})
+		d.publish(1200, settle.Message{To: "large"})
+		d.publish(1, settle.Message{To: "large", Delay: time.Hour, Body: []byte("last hit")})
+		table := listedTable{d.emails.Queue, new(sync.Map)}
+		found := d.standalone(settleui.Options{Tables: []sqlq.Browser{table}}).open("?view=search&text=hit")
+		for _, state := range []string{"completed", "ready", "dead", "scheduled", "last"} {
+			assert.Contains(t, found.text(), state+" hit")
+		}
+		var lists []any
+		for list := range table.lists.Range {
+			lists = append(lists, list)
+		}
+		assert.ElementsMatch(t, []any{
+			"emails ready", "emails running", "emails dead", "later scheduled", "later ready", "later running",
+			"large ready", "large running", "large scheduled", "large retrying",
+		}, lists)
 	})
 }

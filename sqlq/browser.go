@@ -173,6 +173,8 @@ type JobQuery struct {
 	// Preview, if positive, truncates each Message.Body to this many bytes. Text still searches the
 	// whole body.
 	Preview int
+	// Record makes a page with a Preview include the whole job record: History, Result and Steps.
+	Record bool
 	// Timeout is how long the call scans for matches before it returns those that it has found. The
 	// default is 2 s. Without a Timeout and a filter, the first page scans about 6,000 rows instead.
 	Timeout time.Duration

@@ -70,7 +70,7 @@ type Info struct {
 	Batch string
 
 	// The remaining fields are the job record; see [Jobs]. A page of jobs with a JobQuery.Preview
-	// omits Result and Steps, and History unless the job is running.
+	// omits Result and Steps, and History unless the job is running; see JobQuery.Record.
 
 	// Final is how the job ended. It is empty until then, and if the process that ended the job keeps
 	// no record.

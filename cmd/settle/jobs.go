@@ -318,6 +318,7 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 	query := sqlq.JobQuery{JobFilter: sel.JobFilter, Preview: previewBytes}
 	if s.json {
 		query.Preview = tailPreview
+		query.Record = true
 	}
 	row, err := findRowMatch(ctx, sections, query)
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 func TestJobsList_SearchFindsWhatTheListHas(t *testing.T) {
@@ -155,4 +156,27 @@ func TestJobsList_SearchReadsTheTableOnce(t *testing.T) {
 			assert.Equal(t, 5, strings.Count(l.get("?view=search&argument=Order%3D10444"), `<section class="panel"`))
 		})
 	})
+}
+
+func TestJobsList_ReadsRecordsWithTheirPage(t *testing.T) {
+	t.Parallel()
+	db, err := sqlite.Open(sqltest.NewDatabase(t, sqltest.SQLite), sqlite.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	sent := sqltest.CountStatements(db.Database())
+	table := sqlq.Jobs("jobs", "orders")
+	orders := sqltest.Create(t, db.Database(), table)
+	const n = 500
+	require.NoError(t, orders.Publish(t.Context(), make([]settle.Message, n)...))
+	sqltest.Exec(t, db.Database(), `UPDATE jobs SET result = '"paid"'`)
+	var out bytes.Buffer
+	s := &shell{json: true, out: &out}
+	queues := []*jobQueue{{Browser: orders, sqlBackend: &sqlBackend{table: table}, name: "orders"}}
+	assert.Less(t, sent.During(func() {
+		_, err := s.listJobs(t.Context(), queues, selection{}, paging{}, func() {}, func(q *jobQueue, job *sqlq.Job) error {
+			return s.printListed(t.Context(), q, job, "")
+		})
+		require.NoError(t, err)
+	}), n/5)
+	assert.Equal(t, n, strings.Count(out.String(), `"result":"paid"`))
 }

@@ -13,9 +13,9 @@ import (
 
 // This file prints one job with its details.
 
-// printListed prints a listed job as JSON, with its whole body and record, which a list omits.
+// printListed prints a listed job as JSON, with its whole body.
 func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job, queue string) error {
-	if len(job.Message.Body) < job.Size || q.table.History != "" {
+	if len(job.Message.Body) < job.Size {
 		whole, err := q.Job(ctx, job.ID, q.deadLetter)
 		if errors.Is(err, sqlq.ErrNotFound) {
 			return nil // it finished since it was listed

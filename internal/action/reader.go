@@ -25,6 +25,9 @@ type Reader interface {
 	// JobCompleted, and its ID selects only a Message.ID. isPart reports that the sections may omit much of
 	// the table; it affects only the cost.
 	Search(ctx context.Context, query sqlq.JobQuery, sections []Section, isPart bool) (page sqlq.JobPage, in []int, err error)
+	// Vacant returns those of the sections that a search can skip, because they have no job. It reads a bounded
+	// number of rows, and its number of statements does not depend on the number of queues.
+	Vacant(ctx context.Context, sections []Section) (map[Section]bool, error)
 	// Select returns the row ids of all jobs that match, by group, and the groups that it skips.
 	Select(ctx context.Context, f Filter) ([]Part, []Skip, error)
 	// Survey returns the groups that have rows, sorted by name. It reads a bounded number of rows, and

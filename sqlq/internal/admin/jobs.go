@@ -167,7 +167,7 @@ func (q *Queue) job(ctx context.Context, id, deadLetter string) (sqlq.Job, error
 	if err != nil {
 		return sqlq.Job{}, err
 	}
-	found, err := j.byIDs(ctx, j.l.ParseIDs([]string{id}), 0)
+	found, err := j.byIDs(ctx, j.l.ParseIDs([]string{id}), extent{})
 	if err == nil && len(found) == 0 {
 		err = j.notFound(ctx, q.db.DB, id)
 	}
@@ -177,12 +177,20 @@ func (q *Queue) job(ctx context.Context, id, deadLetter string) (sqlq.Job, error
 	return found[0], nil
 }
 
-// byIDs returns the jobs with the ids, in order, omitting those that are gone. A positive preview
-// truncates the bodies.
-func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, error) {
+// extent is how much of a job is read, as in [sqlq.JobQuery]. The zero value reads all of it.
+type extent struct {
+	preview int
+	record  bool
+}
+
+func extentOf(query sqlq.JobQuery) extent { return extent{query.Preview, query.Record} }
+
+// byIDs returns the jobs with the ids, in order, omitting those that are gone.
+func (j *jobs) byIDs(ctx context.Context, ids []any, read extent) ([]sqlq.Job, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
+	preview := read.preview
 	if preview <= 0 {
 		preview = math.MaxInt
 	}
@@ -193,7 +201,7 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, e
 	if l.Has(schema.RoleUnique) {
 		unique = l.Out(schema.RoleUnique, "t")
 	}
-	fields := append(l.FieldsWith("t", map[schema.Role]string{schema.RolePayload: prefix}), j.details+recordFields(l, preview < math.MaxInt), size, unique)
+	fields := append(l.FieldsWith("t", map[schema.Role]string{schema.RolePayload: prefix}), j.details+recordFields(l, read.preview > 0 && !read.record), size, unique)
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(fields, ", "), l.Ref(), l.Among("t"))
 	var all []sqlq.Job
 	err := j.run(ctx, driver.Step{ByID: true}, text, schema.Args{"among": d.List(ids)}, func(rows driver.Rows) (err error) {

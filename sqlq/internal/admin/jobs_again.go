@@ -37,7 +37,10 @@ func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to
 
 // copyAll copies the jobs of one batch. A large body ends a publish, so that only one is in memory.
 func (b *bulkChange) copyAll(ctx context.Context, ids []string, to settle.Publisher) error {
-	found, _ := b.byIDs(ctx, b.l.ParseIDs(ids), copiedPreview) // copyOf reads a missing job again, and reports the error
+	found, err := b.byIDs(ctx, b.l.ParseIDs(ids), extent{preview: copiedPreview})
+	if err != nil && b.fatal(ctx, err) { // otherwise copyOf finds the job that the error is about
+		return b.failed("reading the jobs", err)
+	}
 	whole := make(map[string]sqlq.Job, len(found))
 	for _, job := range found {
 		if job.Size < copiedPreview && job.Size == len(job.Message.Body) {
@@ -71,7 +74,7 @@ func (b *bulkChange) copyAll(ctx context.Context, ids []string, to settle.Publis
 func (b *bulkChange) copyOf(ctx context.Context, id string, known map[string]sqlq.Job) (m settle.Message, err error) {
 	job, isKnown := known[id]
 	if !isKnown {
-		found, err := b.byIDs(ctx, b.l.ParseIDs([]string{id}), 0)
+		found, err := b.byIDs(ctx, b.l.ParseIDs([]string{id}), extent{})
 		switch {
 		case err != nil:
 			return m, b.failed(fmt.Sprintf("job %q", id), err)

@@ -15,11 +15,11 @@ import (
 //
 // Running jobs may finish while the scan continues through a backlog, so it reads their details as soon
 // as it finds them.
-func (s *jobSearch) collectJobs(ctx context.Context, ids []any, n, preview int) ([]sqlq.Job, error) {
+func (s *jobSearch) collectJobs(ctx context.Context, ids []any, n int, read extent) ([]sqlq.Job, error) {
 	loaded := make(map[string]sqlq.Job)
 	load := func(ctx context.Context, ids []any) error {
 		ids = slices.DeleteFunc(slices.Clone(ids), func(id any) bool { return loaded[schema.IDText(id)].ID != "" })
-		jobs, err := s.byIDs(ctx, ids, preview)
+		jobs, err := s.byIDs(ctx, ids, read)
 		for _, job := range jobs {
 			loaded[job.ID] = job
 		}

@@ -238,7 +238,7 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 			s.rowLimit = firstPageRows / max(1, len(s.streams))
 		}
 	}
-	if page.Jobs, err = s.collectJobs(ctx, ids, cmp.Or(query.Limit, listLimit), query.Preview); err != nil {
+	if page.Jobs, err = s.collectJobs(ctx, ids, cmp.Or(query.Limit, listLimit), extentOf(query)); err != nil {
 		return page, err
 	}
 	next := cursor{State: f.State, Levels: s.levels}
@@ -268,7 +268,7 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 		}
 	}
 	ids := s.l.ParseIDs([]string{s.filter.ID})
-	found, err := s.byIDs(ctx, ids, 0)
+	found, err := s.byIDs(ctx, ids, extent{})
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}
@@ -349,7 +349,7 @@ func (s *jobSearch) advance(ctx context.Context, st *stream, mayRead bool) (foun
 			if !mayRead || s.exhausted(st) {
 				return false, nil
 			}
-			whole, err := s.byIDs(ctx, []any{c.ID}, 0)
+			whole, err := s.byIDs(ctx, []any{c.ID}, extent{})
 			if err != nil {
 				return false, err
 			}

@@ -249,7 +249,7 @@ func (s *survey) describe(ctx context.Context, matches []tableMatch, preview int
 		ids = append(ids, row.id)
 		groups[schema.IDText(row.id)] = row.group
 	}
-	found, err := s.byIDs(ctx, ids, preview)
+	found, err := s.byIDs(ctx, ids, extent{preview: preview})
 	for _, job := range found {
 		if s.filter.State.Includes(job.Status) { // it may have changed since
 			job.Group = groups[job.ID]

@@ -43,7 +43,7 @@ func (t TableJobs) Search(ctx context.Context, query sqlq.JobQuery, sections []a
 	scan.deadline = time.Now().Add(cmp.Or(query.Timeout, search.DefaultTimeout))
 	matches, next, err := s.walk(ctx, scan, from, cmp.Or(query.Limit, listLimit), isPart)
 	if err == nil {
-		page.Jobs, in, err = s.loadMatches(ctx, scan.sections, matches, query.Preview)
+		page.Jobs, in, err = s.loadMatches(ctx, scan.sections, matches, extentOf(query))
 	}
 	page.Next = next
 	page.Stopped = scan.stopped
@@ -51,6 +51,33 @@ func (t TableJobs) Search(ctx context.Context, query sqlq.JobQuery, sections []a
 	page.MissingIndex = scan.missingIndex()
 	page.SimilarPaths = scan.hint.Paths()
 	return page, in, s.failed("searching the jobs of several queues", err)
+}
+
+// Vacant implements [action.Reader].
+func (t TableJobs) Vacant(ctx context.Context, sections []action.Section) (map[action.Section]bool, error) {
+	s, err := t.newSurvey(ctx, action.Filter{})
+	if err != nil {
+		return nil, err
+	}
+	s.flat.Cause = "" // the account may lack the privilege, and the states do not depend on it
+	if err := s.readGroups(ctx, 0); err != nil {
+		return nil, s.failed("listing the groups of the table", err)
+	}
+	named := s.indexSections(sections).named
+	if slices.ContainsFunc(s.names, func(group string) bool { return len(s.classes[group]) > 0 && !named[group].Valid }) {
+		return nil, nil // a collation may equate that group with one of the sections
+	}
+	vacant := make(map[action.Section]bool)
+	for _, section := range sections {
+		_, isTable := schema.DeadTarget(&s.q.table, section.Group)
+		isDelayed := section.State == sqlq.JobScheduled || section.State == sqlq.JobRetrying
+		// Any unfinished job may be ready or running by the time of the search.
+		hasJob := func(c rowClass) bool {
+			return !isDelayed || liveStatus(sqlq.State(c.state), c.attempt) == section.State
+		}
+		vacant[section] = section.State != sqlq.JobCompleted && !isTable && !s.partial[section.Group] && !slices.ContainsFunc(s.classes[section.Group], hasJob)
+	}
+	return vacant, nil
 }
 
 // walk returns up to limit matches that follow a position, and the next position if there may be more.
@@ -130,14 +157,14 @@ type sectionIndex struct {
 	survey *survey
 	groups []string
 	at     map[action.Section]int
-	named  map[string]string // for each spelling that was read, one of groups or ""
+	named  map[string]sql.NullString // for each spelling that was read, one of groups or NULL
 }
 
 func (s *survey) indexSections(sections []action.Section) *sectionIndex {
-	x := &sectionIndex{survey: s, at: make(map[action.Section]int), named: make(map[string]string)}
+	x := &sectionIndex{survey: s, at: make(map[action.Section]int), named: make(map[string]sql.NullString)}
 	for i, section := range sections {
-		if x.named[section.Group] == "" {
-			x.named[section.Group] = section.Group
+		if !x.named[section.Group].Valid {
+			x.named[section.Group] = sql.NullString{String: section.Group, Valid: true}
 			x.groups = append(x.groups, section.Group)
 		}
 		if s.q.unknown(section.State, section.Group) == "" {
@@ -169,9 +196,7 @@ func (x *sectionIndex) resolve(ctx context.Context, read []*candidate) error {
 		var spelling sql.NullString
 		var i sql.NullInt64
 		err := rows.Scan(&spelling, &i)
-		if x.named[spelling.String] = ""; i.Valid {
-			x.named[spelling.String] = x.groups[i.Int64]
-		}
+		x.named[spelling.String] = sql.NullString{String: x.groups[i.Int64], Valid: i.Valid}
 		return err
 	})
 }
@@ -179,7 +204,11 @@ func (x *sectionIndex) resolve(ctx context.Context, read []*candidate) error {
 // find returns the section of a row that has a status if its group is a queue, and its state there. The state
 // is empty if no section has the row.
 func (x *sectionIndex) find(spelling string, status sqlq.JobState) (section int, state sqlq.JobState) {
-	group := x.named[spelling]
+	named := x.named[spelling]
+	if !named.Valid {
+		return 0, ""
+	}
+	group := named.String
 	if i, ok := x.at[action.Section{Group: group, State: status}]; ok {
 		return i, status
 	}
@@ -190,17 +219,17 @@ func (x *sectionIndex) find(spelling string, status sqlq.JobState) (section int,
 }
 
 // loadMatches reads the jobs that have matched, and omits those that have left the sections since.
-func (s *survey) loadMatches(ctx context.Context, sections *sectionIndex, matches []tableMatch, preview int) (all []sqlq.Job, in []int, err error) {
+func (s *survey) loadMatches(ctx context.Context, sections *sectionIndex, matches []tableMatch, read extent) (all []sqlq.Job, in []int, err error) {
 	ids := make(map[bool][]any) // by whether they are dead letters
 	for _, row := range matches {
 		_, state := sections.find(row.group, row.status)
 		ids[state == sqlq.JobDead] = append(ids[state == sqlq.JobDead], row.id)
 	}
-	live, err := s.byIDs(ctx, ids[false], preview)
+	live, err := s.byIDs(ctx, ids[false], read)
 	if err != nil {
 		return nil, nil, err
 	}
-	dead, err := s.q.jobsIn(s.flat, sqlq.JobDead).byIDs(ctx, ids[true], preview)
+	dead, err := s.q.jobsIn(s.flat, sqlq.JobDead).byIDs(ctx, ids[true], read)
 	loaded := make(map[string]sqlq.Job)
 	for _, job := range append(live, dead...) {
 		loaded[job.ID] = job
