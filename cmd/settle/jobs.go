@@ -29,6 +29,8 @@ const (
 	deadSearchTime = 5 * time.Second
 	// jobsPerCall bounds the bodies that a list holds in memory.
 	jobsPerCall = 200
+	// recordsPerCall replaces jobsPerCall for jobs with their records, each of which may have 2 MiB.
+	recordsPerCall = 40
 )
 
 func (s *shell) jobsCommand() *cli.Command {
@@ -243,6 +245,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	}
 	defer done()
 	s.loadAttemptLimits(ctx, queues...)
+	pages.records = s.json
 	out := growingTable{shell: s, header: table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}}
 	found := false
 	next, err := s.listJobs(ctx, queues, sel, pages, out.flush, func(q *jobQueue, job *sqlq.Job) error {
@@ -318,7 +321,10 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 	query := sqlq.JobQuery{JobFilter: sel.JobFilter, Preview: previewBytes}
 	if s.json {
 		query.Preview = tailPreview
-		query.Record = true
+	}
+	perCall := jobsPerCall
+	if query.Record = pages.records; query.Record {
+		perCall = recordsPerCall
 	}
 	row, err := findRowMatch(ctx, sections, query)
 	if err != nil {
@@ -352,11 +358,11 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 		q := sections[0]
 		query.State = q.state
 		query.DeadLetter = q.deadLetter
-		query.Limit = jobsPerCall
+		query.Limit = perCall
 		query.Timeout = step
 		full := limit > 0 && listed == limit // one more job shows whether there is another page
 		if limit > 0 {
-			query.Limit = min(max(limit-listed, 1), jobsPerCall)
+			query.Limit = min(max(limit-listed, 1), perCall)
 		}
 		if pages.timeout > 0 {
 			query.Timeout = min(step, max(pages.timeout-time.Since(began), 1))

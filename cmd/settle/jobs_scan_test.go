@@ -173,7 +173,7 @@ func TestJobsList_ReadsRecordsWithTheirPage(t *testing.T) {
 	s := &shell{json: true, out: &out}
 	queues := []*jobQueue{{Browser: orders, sqlBackend: &sqlBackend{table: table}, name: "orders"}}
 	assert.Less(t, sent.During(func() {
-		_, err := s.listJobs(t.Context(), queues, selection{}, paging{}, func() {}, func(q *jobQueue, job *sqlq.Job) error {
+		_, err := s.listJobs(t.Context(), queues, selection{}, paging{records: true}, func() {}, func(q *jobQueue, job *sqlq.Job) error {
 			return s.printListed(t.Context(), q, job, "")
 		})
 		require.NoError(t, err)

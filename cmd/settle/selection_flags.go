@@ -123,6 +123,7 @@ type paging struct {
 	after   string
 	newest  bool
 	timeout time.Duration // 0: a search reads to the end
+	records bool          // jobs come with their whole record
 }
 
 func pagingOf(cmd *cli.Command) (paging, error) {
