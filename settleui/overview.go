@@ -15,7 +15,7 @@ import (
 )
 
 // parallelCounts limits the queues that one request counts concurrently, so that it leaves
-// connections for the workers.
+// connections for the workers. It does not apply to depths that share their statements.
 const parallelCounts = 4
 
 const (
@@ -172,41 +172,49 @@ func (v overview) FormOf(s summary) string {
 
 // summaries reads the depths of the queues of tables, and calls read for the other queues. It accepts cached counts.
 // If label is not empty, it reads only that queue.
-//
-// The queues of tables are all read together, so that they share statements. The database limits their connections.
 func (h *handler) summaries(ctx context.Context, label string, read func(context.Context, queue) summary) ([]summary, omissions, []error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
 	queues, omitted, errs := h.queues(ctx)
 	queues = slices.DeleteFunc(queues, func(q queue) bool { return label != "" && q.Label != label })
 	all := make([]summary, len(queues))
-	inTables := 0
+	sharing := 0
 	for i, q := range queues {
 		all[i].queue = q
-		if q.jobs != nil {
-			inTables++
+		if q.sharesDepths() {
+			sharing++
 		}
 	}
-	timeout := depthTimeout * time.Duration(1+(inTables-1)/parallelCounts) // large counts take turns
-	readEach(ctx, all, len(all), func(ctx context.Context, s *summary) {
-		if s.jobs != nil {
-			s.readDepth(ctx, timeout)
-		} else {
+	// The database counts only a few large backlogs at a time, so the timeout grows with the number of queues.
+	sharedTimeout := depthTimeout * time.Duration(1+(sharing-1)/parallelCounts)
+	readEach(ctx, all, queue.sharesDepths, func(ctx context.Context, s *summary) {
+		switch {
+		case s.sharesDepths():
+			s.readDepth(ctx, sharedTimeout)
+		case s.jobs != nil:
+			s.readDepth(ctx, depthTimeout)
+		default:
 			*s = read(ctx, s.queue)
 		}
 	})
 	return all, omitted, errs
 }
 
-// readEach calls read for the rows concurrently, but for at most limit queues of tables at a time. It notes the age
-// of the cached counts that read has used.
-func readEach(ctx context.Context, rows []summary, limit int, read func(context.Context, *summary)) {
-	slots := make(chan struct{}, limit)
+// sharesDepths reports whether concurrent calls of Depth share their statements, on a limited number of connections.
+func (q queue) sharesDepths() bool {
+	finder, ok := q.jobs.(jobFinder)
+	return ok && !finder.Database().OneWriter && !finder.Database().SessionsVary
+}
+
+// readEach calls read for the rows concurrently, and notes the age of the cached counts that it used. The queues of
+// tables are limited to parallelCounts at a time, unless they are exempt.
+func readEach(ctx context.Context, rows []summary, isExempt func(queue) bool, read func(context.Context, *summary)) {
+	slots := make(chan struct{}, parallelCounts)
 	var asking sync.WaitGroup
 	for i := range rows {
 		s := &rows[i]
 		asking.Go(func() {
-			if s.jobs != nil {
+			if s.jobs != nil && !isExempt(s.queue) {
 				slots <- struct{}{}
 				defer func() { <-slots }()
 			}
@@ -223,7 +231,7 @@ func readEach(ctx context.Context, rows []summary, limit int, read func(context.
 // countTables adds the counts that [handler.summaries] has left out.
 func countTables(ctx context.Context, rows []summary) {
 	deadline := time.Now().Add(countWait)
-	readEach(ctx, rows, parallelCounts, func(ctx context.Context, s *summary) {
+	readEach(ctx, rows, func(queue) bool { return false }, func(ctx context.Context, s *summary) {
 		if s.jobs != nil && s.Counts == nil {
 			counted := summarizeUntil(ctx, s.queue, deadline)
 			s.Counts = counted.Counts

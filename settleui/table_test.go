@@ -235,7 +235,10 @@ type gatheringTable struct {
 	*engine.Queue
 	missing, opened *atomic.Int64
 	all             chan struct{}
+	db              *engine.Database
 }
+
+func (g gatheringTable) Database() *engine.Database { return g.db }
 
 func (g gatheringTable) WithQueue(name string) sqlq.Browser {
 	g.opened.Add(1)
@@ -261,11 +264,15 @@ func TestOverview_AsksForTheDepthsOfATableTogether(t *testing.T) {
 		for i := range queues {
 			d.publish(1, settle.Message{To: fmt.Sprint("tenant-", i)})
 		}
-		table := gatheringTable{d.emails.Queue, new(atomic.Int64), new(atomic.Int64), make(chan struct{})}
-		table.missing.Store(queues)
-		text := d.standalone(settleui.Options{Tables: []sqlq.Browser{table}}).open("").text()
-		assert.Contains(t, text, "tenant-0")
-		assert.NotContains(t, text, "asked alone")
-		assert.Less(t, table.opened.Load(), int64(5*queues))
+		overview := func(db *engine.Database) string {
+			table := gatheringTable{d.emails.Queue, new(atomic.Int64), new(atomic.Int64), make(chan struct{}), db}
+			table.missing.Store(queues)
+			text := d.standalone(settleui.Options{Tables: []sqlq.Browser{table}}).open("").text()
+			assert.Contains(t, text, "tenant-0")
+			assert.Less(t, table.opened.Load(), int64(5*queues))
+			return text
+		}
+		assert.NotContains(t, overview(new(engine.Database)), "asked alone", "a server")
+		assert.Contains(t, overview(d.emails.Database()), "asked alone", "SQLite would open a connection for each queue")
 	})
 }
