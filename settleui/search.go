@@ -163,7 +163,7 @@ func (h *handler) searchLists(ctx context.Context, search address, queues []queu
 	isSkipped := make(map[queueState]bool)
 	var failed []matches
 	for j, scan := range scans {
-		if err := scan.skipLists(ctx, queues, states, isSkipped); err != nil {
+		if err := scan.skipLists(ctx, queues, states, from, isSkipped); err != nil {
 			failed = append(failed, matches{Label: "table " + queues[scan.queues[0]].jobs.Table().Name, State: "all states", err: err})
 		}
 		at := search

@@ -56,7 +56,7 @@ type queueState struct {
 }
 
 // skipLists marks the lists that the scan replaces, and those that it finds empty within scanTime.
-func (scan tableScan) skipLists(ctx context.Context, queues []queue, states []sqlq.JobState, isSkipped map[queueState]bool) error {
+func (scan tableScan) skipLists(ctx context.Context, queues []queue, states []sqlq.JobState, from searchCursor, isSkipped map[queueState]bool) error {
 	var lists []queueState
 	var sections []action.Section
 	for _, i := range scan.queues {
@@ -73,7 +73,7 @@ func (scan tableScan) skipLists(ctx context.Context, queues []queue, states []sq
 	var err error
 	ctx, cancel := context.WithTimeout(ctx, scanTime)
 	defer cancel()
-	if len(states) > 1 {
+	if len(states) > 1 && slices.ContainsFunc(scan.queues, func(i int) bool { return from.hasNotBegun(queues[i]) }) {
 		vacant, err = action.ReaderOf(queues[scan.queues[0]].jobs).Vacant(ctx, sections)
 	}
 	for i, list := range lists {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -199,8 +200,22 @@ func TestSearch_SkipsEmptyLists(t *testing.T) {
 			lists = append(lists, list)
 		}
 		assert.ElementsMatch(t, []any{
-			"emails ready", "emails running", "emails dead", "later scheduled", "later ready", "later running",
+			"emails ready", "emails running", "emails dead", "later scheduled", "later retrying", "later ready", "later running",
 			"large ready", "large running", "large scheduled", "large retrying",
 		}, lists)
+	})
+}
+
+func TestSearch_FindsARetryThatWaitsInAFIFOQueue(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		table := sqlq.Standard("lines", "orders")
+		table.FIFO = true
+		orders := d.Queue(table)
+		require.NoError(t, orders.CreateTable(t.Context()))
+		require.NoError(t, orders.Publish(t.Context(), settle.Message{Key: "ann", Body: []byte("waiting hit")}, settle.Message{To: "refunds"}))
+		c := sqltest.Open(t, orders, settle.Registration{})
+		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour}))
+		found := d.standalone(settleui.Options{Tables: []sqlq.Browser{orders}}).open("?view=search&text=hit")
+		assert.Regexp(t, "lines/orders retrying .* waiting hit", found.text())
 	})
 }

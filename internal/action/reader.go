@@ -25,8 +25,9 @@ type Reader interface {
 	// JobCompleted, and its ID selects only a Message.ID. isPart reports that the sections may omit much of
 	// the table; it affects only the cost.
 	Search(ctx context.Context, query sqlq.JobQuery, sections []Section, isPart bool) (page sqlq.JobPage, in []int, err error)
-	// Vacant returns those of the sections that a search can skip, because they have no job. It reads a bounded
-	// number of rows, and its number of statements does not depend on the number of queues.
+	// Vacant maps a section to true if it has no job, so that a search can skip it. It may miss empty sections, such
+	// as those of completed jobs or of a large group. It reads a bounded number of rows of each group, and its number
+	// of statements does not depend on the number of groups.
 	Vacant(ctx context.Context, sections []Section) (map[Section]bool, error)
 	// Select returns the row ids of all jobs that match, by group, and the groups that it skips.
 	Select(ctx context.Context, f Filter) ([]Part, []Skip, error)

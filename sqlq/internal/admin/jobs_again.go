@@ -38,7 +38,7 @@ func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to
 // copyAll copies the jobs of one batch. A large body ends a publish, so that only one is in memory.
 func (b *bulkChange) copyAll(ctx context.Context, ids []string, to settle.Publisher) error {
 	found, err := b.byIDs(ctx, b.l.ParseIDs(ids), extent{preview: copiedPreview})
-	if err != nil && b.fatal(ctx, err) { // otherwise copyOf finds the job that the error is about
+	if err != nil && b.fatal(ctx, err) { // after any other error, copyOf reads each job alone
 		return b.failed("reading the jobs", err)
 	}
 	whole := make(map[string]sqlq.Job, len(found))

@@ -59,23 +59,30 @@ func (t TableJobs) Vacant(ctx context.Context, sections []action.Section) (map[a
 	if err != nil {
 		return nil, err
 	}
-	s.flat.Cause = "" // the account may lack the privilege, and the states do not depend on it
-	if err := s.readGroups(ctx, 0); err != nil {
-		return nil, s.failed("listing the groups of the table", err)
+	const what = "listing the groups of the table"
+	if err := s.findGroups(ctx); err != nil {
+		return nil, s.failed(what, err)
+	}
+	small := slices.DeleteFunc(slices.Clone(s.names), func(group string) bool { return s.partial[group] })
+	if err := s.readClasses(ctx, small, everyRow); err != nil {
+		return nil, s.failed(what, err)
 	}
 	named := s.indexSections(sections).named
-	if slices.ContainsFunc(s.names, func(group string) bool { return len(s.classes[group]) > 0 && !named[group].Valid }) {
-		return nil, nil // a collation may equate that group with one of the sections
+	for _, group := range s.names {
+		if !named[group].Valid && !IsInternalName(group) && (s.partial[group] || len(s.classes[group]) > 0) {
+			return nil, nil // a collation may equate this group with that of a section
+		}
 	}
 	vacant := make(map[action.Section]bool)
 	for _, section := range sections {
+		// A job may change its state before the search. So only the delayed states are ruled out in a group that has
+		// unfinished rows, and only if all of those are ready.
+		isDelayed := (section.State == sqlq.JobScheduled || section.State == sqlq.JobRetrying) && s.flat.Has(schema.RoleRetryAfter)
+		mayMatch := func(c rowClass) bool { return !isDelayed || sqlq.State(c.state) != sqlq.StateReady }
 		_, isTable := schema.DeadTarget(&s.q.table, section.Group)
-		isDelayed := section.State == sqlq.JobScheduled || section.State == sqlq.JobRetrying
-		// Any unfinished job may be ready or running by the time of the search.
-		hasJob := func(c rowClass) bool {
-			return !isDelayed || liveStatus(sqlq.State(c.state), c.attempt) == section.State
+		if section.State != sqlq.JobCompleted && !isTable && !s.partial[section.Group] {
+			vacant[section] = !slices.ContainsFunc(s.classes[section.Group], mayMatch)
 		}
-		vacant[section] = section.State != sqlq.JobCompleted && !isTable && !s.partial[section.Group] && !slices.ContainsFunc(s.classes[section.Group], hasJob)
 	}
 	return vacant, nil
 }

@@ -38,7 +38,8 @@ func (db *Database) Unavailable(err error) bool { return Classify(db, err).Unava
 func (db *Database) Refuses(err error) bool { return Classify(db, err).RejectsRow }
 
 // RepeatsInParts reports whether a statement for several rows, which has failed with err, is to be repeated for each.
-// A rejection names none of the rows, so it is no result even if ctx has ended.
+// A rejection does not say which row caused it. Returning it would fail valid rows permanently, so the rows are
+// repeated even after ctx has ended.
 func RepeatsInParts(ctx context.Context, db *Database, err error) bool {
 	class := Classify(db, err)
 	return class.Undone() && (ctx.Err() == nil || class.RejectsRow)
