@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270105194845-b57babcd4e51
+	github.com/settlemq/settle v0.0.0-20270105195413-d247ba84bbce
 	github.com/stretchr/testify v1.12.1
 )
 
