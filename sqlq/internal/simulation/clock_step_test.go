@@ -167,8 +167,9 @@ func TestClockStep_KeepsAQueueFair(t *testing.T) {
 	servesBoth := func(s *clockSite) {
 		s.enqueue(120, task{Name: "import", Lasts: 500 * time.Millisecond}, job.Key("acme"))
 		time.Sleep(time.Second)
+		want := s.started("single") + 1
 		s.enqueue(1, task{Name: "single"}, job.Key("other"))
-		s.expect(8*time.Second, "single", s.started("single")+1)
+		s.expect(8*time.Second, "single", want)
 	}
 	clockTrial{options: []app.Option{app.FairBy(control.ByKey)}, before: servesBoth, after: servesBoth}.run(t)
 }
@@ -178,8 +179,9 @@ func TestClockStep_SkipsAKeyAtItsLimit(t *testing.T) {
 		s.enqueue(20, task{Name: "limited", Lasts: time.Second}, job.Key("acme"))
 		time.Sleep(2 * time.Second)
 		limited := s.started("limited")
+		want := s.started("single") + 1
 		s.enqueue(1, task{Name: "single"}, job.Key("other"))
-		s.expect(2*time.Second, "single", s.started("single")+1)
+		s.expect(2*time.Second, "single", want)
 		if s.kind != sqltest.SQLite { // the permit of its earlier process must expire first
 			assert.Greater(s.t, s.started("limited"), limited)
 		}
