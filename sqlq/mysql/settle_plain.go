@@ -30,6 +30,9 @@ func (dialect) WriteByID(l *schema.Layout, set []string, condition string) strin
 	return fmt.Sprintf("DELETE %s FROM %s WHERE %s", name, table+idHint(l), condition)
 }
 
+// TableByID implements schema.IDWriter.
+func (dialect) TableByID(l *schema.Layout) string { return byID(l) }
+
 // MatchedFewer reports whether err is an overflow.
 func (dialect) MatchedFewer(err error) bool { return errorNumber(err) == erDataOutOfRange }
 

@@ -27,7 +27,7 @@ func (m *messages) outboxRecords(ctx context.Context, ex driver.Execer, locked b
 	if !l.Has(schema.RoleHeaders) {
 		return nil, nil
 	}
-	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s", l.Out(schema.RoleID, "t"), l.Out(schema.RoleHeaders, "t"), l.Ref(), l.Among("t"))
+	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s", l.Out(schema.RoleID, "t"), l.Out(schema.RoleHeaders, "t"), schema.TableByID(l), l.Among("t"))
 	if locked {
 		text = db.Dialect.Latest(text)
 	}
