@@ -203,9 +203,39 @@ func TestChangeJobs_DoesNotWaitForOtherRows(t *testing.T) {
 	})
 }
 
+// A consumer locks the front of its backlog. A cancel that then went job by job would follow it, and catch nothing.
+func TestChangeJobs_ChangesOnlyALockedJobAlone(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		if db.OneWriter {
+			t.Skip("it has no row locks")
+		}
+		q := sqltest.Create(t, db, sqlq.Jobs("jobs", "a"))
+		addDelayed(t, q, 99)
+		conn, err := db.DB.Conn(t.Context())
+		require.NoError(t, err)
+		defer conn.Close()
+		claim, err := conn.Begin(t.Context())
+		require.NoError(t, err)
+		_, err = claim.Exec(t.Context(), "UPDATE jobs SET cause = 'locked' WHERE id = 2")
+		require.NoError(t, err)
+		unlock := sync.OnceFunc(func() { assert.NoError(t, claim.Commit(t.Context(), nil, nil)) })
+		defer unlock()
+		commits := 0
+		watchTransactions(db, func(int) {}, func() {
+			commits++
+			unlock()
+		})
+
+		done, skipped := changeInParts(t, q, rowIDs(100), 100, sqlq.JobChange{Action: sqlq.JobCancel})
+		assert.Equal(t, 99, done)
+		assert.Equal(t, map[string]bool{"100": true}, skipped)
+		assert.Equal(t, 2, commits)
+		assert.Equal(t, 99, sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE final_state = 'cancelled'"))
+	})
+}
+
 func TestChangeJobs_CancelsNoJobThatAConsumerHasClaimed(t *testing.T) {
 	services.Extended(t)
-	sqltest.AllowFallbacks(t, "change jobs") // a claim may hold a row
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		const n = 600
 		q := sqltest.Create(t, db, sqlq.Jobs("jobs", "a"))

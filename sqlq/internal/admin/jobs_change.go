@@ -18,8 +18,9 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file changes many jobs. A batch locks its rows without waiting, and then changes them
-// together (jobs_change_set.go). If that fails, its jobs are changed one at a time (message_changes.go).
+// This file changes many jobs. A batch locks its free rows, and changes them together (jobs_change_set.go).
+// Its other jobs, or all of them after a failure, are then changed one at a time (message_changes.go). That is
+// slower than a consumer, so the rows that a claim has locked must not hold up the rest of the backlog.
 
 const (
 	changeBatch  = 100 // jobs per transaction
@@ -36,6 +37,9 @@ const errDue = skipError("it is already due")
 
 // errOneByOne ends a batch whose jobs must be changed one at a time.
 var errOneByOne = errors.New("the batch needs separate transactions")
+
+// errPassedOver is the outcome of a job that its batch has left out, because another transaction had locked it.
+var errPassedOver = errors.New("its row is locked")
 
 // bulkChange is one call of ChangeJobs.
 type bulkChange struct {
@@ -150,29 +154,27 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 	change := func(ctx context.Context, ex driver.Execer) error {
 		changed = nil
 		outcomes = make(map[string]error, len(ids))
-		rows, err := b.lockAll(ctx, ex, keys)
+		rows, err := b.unfinishedAmong(ctx, ex, keys, !db.OneWriter)
+		if err == nil && len(rows) < len(keys) {
+			err = b.explainMissing(ctx, ex, keys, outcomes)
+		}
 		if err != nil {
 			return err
-		}
-		if len(rows) < len(keys) {
-			reasons, err := b.elsewhere(ctx, ex, keys)
-			if err != nil {
-				return err
-			}
-			maps.Copy(outcomes, reasons)
 		}
 		for _, row := range rows {
 			id := schema.IDText(row.ID)
 			state := sqlq.State(row.state)
 			a := b.alteration(id)
-			if !slices.Contains(ids, id) { // the caller spelled it differently
-				return errOneByOne
-			}
 			if outcomes[id] = b.skip(b.status(state, row.Attempt)); outcomes[id] == nil && a.busy(state) {
 				outcomes[id] = sqlq.ErrInFlight
 			}
 			if outcomes[id] == nil {
 				changed = append(changed, row)
+			}
+		}
+		for id := range outcomes {
+			if !slices.Contains(ids, id) { // the caller spelled it differently
+				return errOneByOne
 			}
 		}
 		if n, err := b.changeAll(database.StatementContext(ctx, db), ex, changed); err != nil || n != int64(len(changed)) {
@@ -206,7 +208,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 		switch err, found := outcomes[id]; {
 		case !found:
 			b.record(id, sqlq.ErrNotFound)
-		case errors.Is(err, sqlq.ErrInFlight) && b.Action == sqlq.JobCancel:
+		case errors.Is(err, errPassedOver), errors.Is(err, sqlq.ErrInFlight) && b.Action == sqlq.JobCancel:
 			rest = append(rest, id)
 		default:
 			b.record(id, err)
@@ -215,12 +217,30 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 	return rest, nil, nil
 }
 
-// lockAll locks the unfinished jobs among the ids, and fails if one is already locked.
-func (b *bulkChange) lockAll(ctx context.Context, ex driver.Execer, ids []any) (all []*candidate, err error) {
+// explainMissing sets the outcome that each job has unless the batch has locked it. Jobs that are gone get none.
+func (b *bulkChange) explainMissing(ctx context.Context, ex driver.Execer, ids []any, outcomes map[string]error) error {
+	reasons, err := b.elsewhere(ctx, ex, ids)
+	if err != nil {
+		return err
+	}
+	maps.Copy(outcomes, reasons)
+	rows, err := b.unfinishedAmong(ctx, ex, ids, false)
+	for _, row := range rows {
+		outcomes[schema.IDText(row.ID)] = errPassedOver
+	}
+	return err
+}
+
+// unfinishedAmong returns the unfinished jobs among the ids. If lock is true, it locks them, and omits those that are
+// already locked.
+func (b *bulkChange) unfinishedAmong(ctx context.Context, ex driver.Execer, ids []any, lock bool) (all []*candidate, err error) {
 	l := b.l
 	db := b.q.db
-	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s", l.Out(schema.RoleID, "t"), b.statusFields(), l.Ref(), l.Among("t"), schema.ListedRows(l))
-	text, args, err := schema.Bind(db.Dialect, db.Dialect.NoWait(text), schema.Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "now": time.Now().UnixMicro()})
+	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, "t"), b.statusFields(), schema.TableByID(l), l.Among("t"), schema.ListedRows(l))
+	if lock {
+		text += " FOR UPDATE SKIP LOCKED"
+	}
+	text, args, err := schema.Bind(db.Dialect, text, schema.Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "now": time.Now().UnixMicro()})
 	if err != nil {
 		return nil, err
 	}
