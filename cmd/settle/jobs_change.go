@@ -149,7 +149,7 @@ func (s *shell) reportJobs(c change, r action.Result, named bool) error {
 	found := false
 	for i, e := range r.Refusals {
 		if errors.Is(e.Err, sqlq.ErrNotFound) {
-			r.Refusals[i].Err = noSuchJob{}
+			r.Refusals[i].Err = fmt.Errorf("%w; it may have finished", noSuchJob{})
 		} else {
 			found = true
 		}
