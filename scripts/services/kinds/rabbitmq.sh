@@ -67,6 +67,8 @@ write_configuration() {
   [[ -z ${advanced:-} ]] || cp "$advanced" "$home/node/advanced.config"
   {
     echo "listeners.tcp.1 = 127.0.0.1:$port"
+    # Without a name, each new connection looks up the host in DNS, and a lost reply stalls it for five seconds.
+    echo "cluster_name = settle-${cluster:-$name}"
     if [[ -n ${api_port:-} ]]; then
       echo 'management.tcp.ip = 127.0.0.1'
       echo "management.tcp.port = $api_port"
