@@ -29,7 +29,7 @@ func TestApp_KeepsASchedulePausedInEveryProcess(t *testing.T) {
 		w.awaitRecovery(func() bool {
 			entries, err := operator.Status(t.Context())
 			require.NoError(t, err)
-			return slices.ContainsFunc(entries, func(e schedule.Status) bool { return e.Paused && e.Last.After(skipped) })
+			return slices.ContainsFunc(entries, func(e schedule.Status) bool { return e.Paused && e.Next.After(skipped.Add(scheduleEvery)) })
 		})
 
 		w.journal.Record(history.Event{Kind: history.ScheduleResuming})
