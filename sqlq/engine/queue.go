@@ -111,8 +111,10 @@ func (q *Queue) CreateTable(ctx context.Context) error {
 		if made, err := q.db.Made(ctx, &q.table); err != nil {
 			return err
 		} else if made {
-			_, err = q.fitting(ctx, q.db.DB)
-			return err
+			return database.RetryTx(ctx, q.db, func() error {
+				_, err := q.fitting(ctx, q.db.DB)
+				return err
+			})
 		}
 		if err := database.CommitDDL(ctx, q.db, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
 			return err

@@ -20,7 +20,7 @@ func (dialect) Stale(err error) bool { return errorNumber(err) == erNoIndex }
 // Again implements schema.Dialect.
 func (dialect) Again(err error) bool {
 	switch errorNumber(err) {
-	case erDeadlock, erCommitRolledBack, erTooManyConns, erUserConnections, erUserLimit:
+	case erDeadlock, erCommitRolledBack, erConcurrentDDL, erTooManyConns, erUserConnections, erUserLimit:
 		return true
 	}
 	return false

@@ -95,10 +95,13 @@ func (b *Box) CreateTable(ctx context.Context) error {
 	if b.invalid != nil {
 		return b.invalid
 	}
-	made, err := b.isCreated(ctx)
-	if err == nil && made {
-		_, err = b.read(ctx, b.db.DB)
-	}
+	var made bool
+	err := database.RetryTx(ctx, b.db, func() (err error) {
+		if made, err = b.isCreated(ctx); err == nil && made {
+			_, err = b.read(ctx, b.db.DB)
+		}
+		return err
+	})
 	if err != nil || made {
 		return b.explain("creating the tables", err)
 	}
