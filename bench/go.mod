@@ -24,10 +24,10 @@ require (
 	github.com/riverqueue/river/rivertype v0.51.2
 	github.com/riverqueue/rivercontrib/otelriver v0.12.0
 	github.com/robfig/cron/v3 v3.0.1
-	github.com/settlemq/settle v0.0.0-20270105210310-c4c58fa4b0c3
-	github.com/settlemq/settle/kafka v0.0.0-20270105210310-c4c58fa4b0c3
-	github.com/settlemq/settle/pulsar v0.0.0-20270105210310-c4c58fa4b0c3
-	github.com/settlemq/settle/settleotel v0.0.0-20270105210310-c4c58fa4b0c3
+	github.com/settlemq/settle v0.0.0-20270105222149-79f7e372b98b
+	github.com/settlemq/settle/kafka v0.0.0-20270105222149-79f7e372b98b
+	github.com/settlemq/settle/pulsar v0.0.0-20270105222149-79f7e372b98b
+	github.com/settlemq/settle/settleotel v0.0.0-20270105222149-79f7e372b98b
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.5
 	github.com/twmb/franz-go/pkg/kadm v1.20.1

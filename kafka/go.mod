@@ -5,7 +5,7 @@ go 1.26.0
 replace github.com/settlemq/settle => ../
 
 require (
-	github.com/settlemq/settle v0.0.0-20270105210310-c4c58fa4b0c3
+	github.com/settlemq/settle v0.0.0-20270105222149-79f7e372b98b
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.5
 	github.com/twmb/franz-go/pkg/kadm v1.20.1

@@ -7,7 +7,7 @@ replace github.com/settlemq/settle => ../
 require (
 	github.com/apache/pulsar-client-go v0.21.0
 	github.com/prometheus/client_golang v1.20.5
-	github.com/settlemq/settle v0.0.0-20270105210310-c4c58fa4b0c3
+	github.com/settlemq/settle v0.0.0-20270105222149-79f7e372b98b
 	github.com/stretchr/testify v1.12.1
 	go.uber.org/goleak v1.3.0
 	golang.org/x/sync v0.24.0

@@ -5,7 +5,7 @@ go 1.26.0
 replace github.com/settlemq/settle => ../
 
 require (
-	github.com/settlemq/settle v0.0.0-20270105210310-c4c58fa4b0c3
+	github.com/settlemq/settle v0.0.0-20270105222149-79f7e372b98b
 	github.com/stretchr/testify v1.12.1
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/metric v1.48.0

@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270105210310-c4c58fa4b0c3
+	github.com/settlemq/settle v0.0.0-20270105222149-79f7e372b98b
 	github.com/stretchr/testify v1.12.1
 )
 

@@ -29,11 +29,11 @@ require (
 	github.com/riverqueue/river v0.51.2
 	github.com/riverqueue/river/riverdriver/riverpgxv5 v0.51.2
 	github.com/riverqueue/river/rivertype v0.51.2
-	github.com/settlemq/settle v0.0.0-20270105210310-c4c58fa4b0c3
-	github.com/settlemq/settle/kafka v0.0.0-20270105210310-c4c58fa4b0c3
-	github.com/settlemq/settle/pulsar v0.0.0-20270105210310-c4c58fa4b0c3
-	github.com/settlemq/settle/settleotel v0.0.0-20270105210310-c4c58fa4b0c3
-	github.com/settlemq/settle/settlewatermill v0.0.0-20270105210310-c4c58fa4b0c3
+	github.com/settlemq/settle v0.0.0-20270105222149-79f7e372b98b
+	github.com/settlemq/settle/kafka v0.0.0-20270105222149-79f7e372b98b
+	github.com/settlemq/settle/pulsar v0.0.0-20270105222149-79f7e372b98b
+	github.com/settlemq/settle/settleotel v0.0.0-20270105222149-79f7e372b98b
+	github.com/settlemq/settle/settlewatermill v0.0.0-20270105222149-79f7e372b98b
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.5
 	github.com/twmb/franz-go/pkg/kadm v1.20.1
