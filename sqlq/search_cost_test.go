@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
@@ -93,14 +92,6 @@ func TestJobs_ReadNoMoreAsTheTableGrows(t *testing.T) {
 			t.Logf("all windows of %s: %d", state, whole)
 			assert.Less(t, whole, int64(4*large), "each window of %s must start where the last one ended", state)
 		}
-
-		ofTable := func(key string) int64 {
-			return reads.During(t, db, func() {
-				_, err := q.TableJobs().Page(t.Context(), action.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobReady, Key: key}}, "", 1, 1)
-				require.NoError(t, err)
-			})
-		}
-		assert.Less(t, ofTable("absent"), ofTable("")+100, "all queues")
 	})
 }
 

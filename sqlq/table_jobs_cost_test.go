@@ -50,6 +50,22 @@ func eachCappedTable(t *testing.T, test func(*testing.T, *engine.Database, actio
 	}
 }
 
+func TestTableJobs_SearchesAKeyInItsIndex(t *testing.T) {
+	eachCappedTable(t, func(t *testing.T, db *engine.Database, table action.Reader) {
+		sqltest.Exec(t, db, "CREATE INDEX any_name ON jobs (msg_key)")
+		addRows(t, db, "a", 20_000, "msg_key, retry_after", "concat('k', n), "+longAgo(db, "n / 100"))
+		list := func(key string, want int) int64 {
+			return reads.During(t, db, func() {
+				page, err := table.Page(t.Context(), action.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobReady, Key: key}}, "", 1, 1)
+				require.NoError(t, err)
+				assert.Len(t, page.Jobs, want, key)
+			})
+		}
+		list("k7", 1) // reads the table's columns
+		assert.Less(t, list("absent", 0), list("", 1)+100)
+	})
+}
+
 func TestTableJobs_ReadsNoMoreOfALargerTable(t *testing.T) {
 	eachCappedTable(t, func(t *testing.T, db *engine.Database, table action.Reader) {
 		past := longAgo(db, "n / 100")
