@@ -92,6 +92,16 @@ func TestJobsChange_FailsIfSelectedJobWasMissed(t *testing.T) {
 	}
 }
 
+func TestJobsCancel_ExplainsAJobThatHasGoneSinceItsSelection(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	ids := s.enqueue(s.orders, 2, settle.Message{})
+	a := s.confirmAfter("jobs cancel -all orders", func() { s.exec("DELETE FROM jobs WHERE id = %s", ids[0]) })
+	assert.Contains(t, a.out, "1 job cancelled")
+	assert.Contains(t, a.errs, "job "+ids[0]+" not cancelled: no such job in this queue; it may have finished")
+	assert.Equal(t, exitPartial, a.code)
+}
+
 func TestJobsCancel_KeepsAJobThatMovesBetweenWaitingStates(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
