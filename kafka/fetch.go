@@ -202,6 +202,7 @@ func (c *consumer) fetchError(topic string, p *partition, err error) error {
 	if loss, ok := errors.AsType[*kgo.ErrDataLoss](err); ok {
 		if p != nil {
 			c.truncate(p, loss.ResetTo)
+			c.seek(p, p.next) // the poll may have returned records from there on before this error
 		}
 		return nil
 	}

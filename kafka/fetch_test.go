@@ -61,6 +61,36 @@ func TestFetch_TruncationAmongSkippedRecordsRewindsTheSeek(t *testing.T) {
 	assert.Equal(t, []int64{3, 5}, offsets)
 }
 
+// A poll returns its errors after its records, so the client may already have passed the point of truncation.
+func TestFetch_RepeatsTheRecordsThatCameBeforeATruncationError(t *testing.T) {
+	p := testPartition(ledger{mark: 10, epoch: 1}, false)
+	c := &consumer{byID: map[partitionID]*partition{p.partitionID: p}, poll: new(poll)}
+	for _, fetched := range []kgo.FetchPartition{
+		{HighWatermark: 12, Records: recordsAt(1, 10, 11)},
+		{HighWatermark: 9, Records: recordsAt(2, 7, 8)},
+		{Err: &kgo.ErrDataLoss{ConsumedTo: 12, ResetTo: 7}},
+	} {
+		require.NoError(t, c.accept(p.topic, p.id, &fetched))
+	}
+	require.EqualValues(t, 7, c.poll.seeks[p.topic][0].Offset)
+	require.NoError(t, c.accept(p.topic, p.id, &kgo.FetchPartition{HighWatermark: 10, Records: recordsAt(2, 7, 8, 9)}))
+	_, offsets := takeAll(p)
+	assert.Equal(t, []int64{7, 8, 9}, offsets)
+}
+
+func TestFetch_RestartsAtTheOldestRecordIfAForeignCommitIsPastTheEnd(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(1)
+	all := c.fill(s.Topic, 0, 0, 10)
+	c.deleteBefore(s.Topic, 4)
+	c.commitAs(s, 0, 50, "")
+	v := c.serve(s, settle.Options{}, acknowledge)
+	all = append(all, c.fill(s.Topic, 0, 10, 11)...)
+	c.awaitCommitted(s, 0, 11)
+	assert.Equal(t, all[4:], v.handled())
+}
+
 func TestFetch_BacklogDoesNotDelayAnotherPartition(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
