@@ -1,8 +1,6 @@
 package job
 
 import (
-	"encoding"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"reflect"
@@ -10,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/exactjson"
 	"github.com/settlemq/settle/internal/steplog"
 )
@@ -42,10 +41,10 @@ func checkType(t reflect.Type, needed bool) error {
 // unrestorable returns the reason for [checkType], or "". whole is false for a value that may stay
 // empty, such as one of several fields. outer lists the types that contain t.
 func unrestorable(t reflect.Type, whole bool, outer []reflect.Type) string {
-	if decodesItself(t) || slices.Contains(outer, t) {
+	if body.HasDecoder(t) || slices.Contains(outer, t) {
 		return ""
 	}
-	if !whole && t.Implements(reflect.TypeFor[json.Marshaler]()) {
+	if !whole && body.HasEncoder(t) {
 		return ""
 	}
 	outer = append(outer, t)
@@ -58,7 +57,7 @@ func unrestorable(t reflect.Type, whole bool, outer []reflect.Type) string {
 		}
 	case reflect.Map:
 		key := reflect.Zero(t.Key())
-		if whole && key.Kind() != reflect.String && !key.CanInt() && !key.CanUint() && !decodesItself(t.Key()) {
+		if whole && key.Kind() != reflect.String && !key.CanInt() && !key.CanUint() && !key.CanFloat() && !body.HasDecoder(t.Key()) {
 			return fmt.Sprintf("JSON does not support %v as a map key", t.Key())
 		}
 		fallthrough
@@ -83,11 +82,6 @@ func unrestorable(t reflect.Type, whole bool, outer []reflect.Type) string {
 }
 
 func isEncoded(f reflect.StructField) bool { return f.IsExported() && f.Tag.Get("json") != "-" }
-
-func decodesItself(t reflect.Type) bool {
-	p := reflect.PointerTo(t)
-	return p.Implements(reflect.TypeFor[json.Unmarshaler]()) || p.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
-}
 
 // isProtobuf reports whether t is a generated message, whose unexported fields are only caches.
 func isProtobuf(t reflect.Type) bool {

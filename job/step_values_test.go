@@ -5,6 +5,8 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"log/slog"
 	"math/big"
 	"net/netip"
@@ -57,6 +59,21 @@ func TestLoop_RejectsACursorThatJSONCannotRestore(t *testing.T) {
 	checkCursor(t, struct{ Next func() }{}, 0, "does not support func()")
 	checkCursor(t, map[bool]int{}, 0, "map key")
 	checkCursor[error](t, nil, 0, "is an interface")
+}
+
+type streamedCursor struct{ lastID int }
+
+func (c streamedCursor) MarshalJSONTo(e *jsontext.Encoder) error {
+	return jsonv2.MarshalEncode(e, c.lastID)
+}
+
+func (c *streamedCursor) UnmarshalJSONFrom(d *jsontext.Decoder) error {
+	return jsonv2.UnmarshalDecode(d, &c.lastID)
+}
+
+func TestLoop_AcceptsStreamingMethodsAndFloatKeys(t *testing.T) {
+	checkCursor(t, streamedCursor{1}, 2, "")
+	checkCursor(t, map[float64]int{1.5: 1}, 2, "")
 }
 
 func TestLoop_StopsAtACursorThatLosesData(t *testing.T) {

@@ -1,11 +1,11 @@
 module github.com/settlemq/settle/settlewatermill
 
-go 1.26.0
+go 1.27.0
 
 replace github.com/settlemq/settle => ../
 
 require (
-	github.com/ThreeDotsLabs/watermill v1.5.0
+	github.com/ThreeDotsLabs/watermill v1.5.3
 	github.com/settlemq/settle v0.0.0-20270105222149-79f7e372b98b
 	github.com/stretchr/testify v1.12.1
 )

@@ -24,7 +24,7 @@ jobs:
           fetch-depth: 0 # pins name earlier commits
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true # govulncheck also reports the standard library
           cache-dependency-path: "**/go.sum"
       - run: make ${{ matrix.target }}

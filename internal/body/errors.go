@@ -2,7 +2,6 @@ package body
 
 import (
 	"bytes"
-	"encoding"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -34,7 +33,12 @@ const (
 // describe returns the error to report if decoding data into a value of type t has failed with err.
 func describe(data []byte, t reflect.Type, err error) error {
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok && !json.Valid(data) {
-		return fmt.Errorf("invalid JSON at offset %d: %w", syntax.Offset, err) // it quotes one character at most
+		const badEscape = "invalid escape sequence" // only this error quotes more than one character
+		reason := err.Error()
+		if strings.HasPrefix(reason, badEscape) {
+			reason = badEscape
+		}
+		return &decodeError{fmt.Sprintf("invalid JSON at offset %d: %s", syntax.Offset, reason), err}
 	}
 	trimmed := bytes.TrimLeft(data, " \t\r\n")
 	at := value{text: trimmed, offset: int64(len(data) - len(trimmed)), into: t}
@@ -65,8 +69,7 @@ func (v value) invalidPart() (part value, found bool) {
 	t := indirect(v.into)
 	isObject := v.text[0] == '{' && (t.Kind() == reflect.Struct || t.Kind() == reflect.Map)
 	isArray := v.text[0] == '[' && (t.Kind() == reflect.Slice || t.Kind() == reflect.Array)
-	if p := reflect.PointerTo(t); !isObject && !isArray ||
-		p.Implements(reflect.TypeFor[json.Unmarshaler]()) || p.Implements(reflect.TypeFor[encoding.TextUnmarshaler]()) {
+	if !isObject && !isArray || HasDecoder(t) {
 		return part, false
 	}
 	dec := json.NewDecoder(bytes.NewReader(v.text))

@@ -47,6 +47,7 @@ func TestUnmarshal_ErrorQuotesNothingOfTheBody(t *testing.T) {
 		`{"Next":{"Next":{"card":"4111"}},"card":1}`: `field "Next.Next.card": the JSON string at offset 24 is not a valid int32`,
 		`4111111111111111`:                           `the JSON number at offset 0 is not a valid body.customer`,
 		`{"card":41x1}`:                              `invalid JSON at offset 11: invalid character 'x' after object key:value pair`,
+		`{"Host":"a\usecret"}`:                       `invalid JSON at offset 16: invalid escape sequence`,
 		``:                                           `invalid JSON at offset 0: unexpected end of JSON input`,
 	} {
 		assert.EqualError(t, Unmarshal([]byte(body), "", new(customer)), want, body)

@@ -19,6 +19,7 @@ const (
 	conflicting = "has the JSON name of another field; give it its own name with a tag"
 	rounded     = "is a number in an interface value, where it is decoded as a float64 and rounded; use a concrete type, such as int64 or json.Number"
 	notUTF8     = "is not valid UTF-8; use []byte, or strings.ToValidUTF8"
+	notText     = "is decoded as another key; use a string or a number as the key type"
 	changed     = "is different after decoding; implement both json.Marshaler and json.Unmarshaler, also for a struct that embeds a type with these methods"
 )
 
@@ -165,6 +166,12 @@ func (c checker) compareElements(v, after reflect.Value) *loss {
 func (c checker) compareEntries(v, after reflect.Value) *loss {
 	for entry := v.MapRange(); entry.Next(); {
 		key := entry.Key()
+		if isIndirectKey(key.Type()) {
+			if key.Kind() == reflect.Pointer || key.Elem().Kind() != reflect.String {
+				return &loss{"[key]", notText}
+			}
+			key = key.Elem()
+		}
 		if key.Kind() == reflect.String && !utf8.ValidString(key.String()) {
 			return &loss{"[key]", notUTF8}
 		}

@@ -69,7 +69,7 @@ func marshalAsIs(value any, into reflect.Type) ([]byte, error) {
 		risk = uncertain
 		c.asFloats = true
 	}
-	if risk == none && !bytes.Contains(encoded, []byte(`\ufffd`)) { // the replacement of invalid UTF-8
+	if risk == none && !bytes.Contains(encoded, []byte("\ufffd")) { // the replacement of invalid UTF-8
 		return encoded, nil
 	}
 	var after reflect.Value

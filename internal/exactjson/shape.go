@@ -2,12 +2,12 @@ package exactjson
 
 import (
 	"cmp"
-	"encoding"
-	"encoding/json"
 	"reflect"
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/settlemq/settle/internal/body"
 )
 
 // This file works out, once for each type, what encoding/json does with it.
@@ -46,7 +46,7 @@ type field struct {
 	name    string // in JSON
 	tagged  bool   // the name is from a tag
 	quoted  bool   // a number is encoded as a string
-	behind  bool   // it is behind a pointer that decoding cannot set
+	doubted bool   // only decoding shows whether it is restored
 	omitted string // why JSON omits it, or empty
 }
 
@@ -81,6 +81,9 @@ func survey(at site, seen map[site]bool) (r risk) {
 		}
 		return visible
 	case reflect.Map:
+		if isIndirectKey(at.Key()) {
+			return uncertain
+		}
 		return max(survey(site{Type: at.Key()}, seen), survey(site{Type: at.Elem()}, seen))
 	case reflect.Pointer, reflect.Slice:
 		return survey(site{at.Elem(), true}, seen)
@@ -91,7 +94,7 @@ func survey(at site, seen map[site]bool) (r risk) {
 		switch {
 		case f.omitted != "":
 			r = max(r, visible)
-		case f.behind:
+		case f.doubted:
 			return uncertain
 		default:
 			r = max(r, survey(f.site, seen))
@@ -106,8 +109,8 @@ func shapeOf(at site) *shape {
 	}
 	s := new(shape)
 	if at.Kind() != reflect.Pointer && at.Kind() != reflect.Interface { // the value inside has the methods
-		s.encodes = encodes(at.Type) || at.addressable && encodes(reflect.PointerTo(at.Type))
-		s.decodes = decodes(reflect.PointerTo(at.Type))
+		s.encodes = body.HasEncoder(at.Type) || at.addressable && body.HasEncoder(reflect.PointerTo(at.Type))
+		s.decodes = body.HasDecoder(at.Type)
 	}
 	if at.Kind() == reflect.Struct {
 		s.borrows = s.encodes && borrows(at.Type)
@@ -118,17 +121,14 @@ func shapeOf(at site) *shape {
 	return s
 }
 
-func encodes(t reflect.Type) bool {
-	return t.Implements(reflect.TypeFor[json.Marshaler]()) || t.Implements(reflect.TypeFor[encoding.TextMarshaler]())
-}
-
-func decodes(t reflect.Type) bool {
-	return t.Implements(reflect.TypeFor[json.Unmarshaler]()) || t.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
+// isIndirectKey reports whether JSON stores what a map key of type t refers to, without its type or identity.
+func isIndirectKey(t reflect.Type) bool {
+	return (t.Kind() == reflect.Interface || t.Kind() == reflect.Pointer) && !body.HasEncoder(t)
 }
 
 func borrows(t reflect.Type) bool {
 	for f := range t.Fields() {
-		if f.Anonymous && (encodes(f.Type) || encodes(reflect.PointerTo(f.Type))) {
+		if f.Anonymous && (body.HasEncoder(f.Type) || body.HasEncoder(reflect.PointerTo(f.Type))) {
 			return t.NumField() > 1 || f.Type.Kind() != reflect.Struct || borrows(f.Type)
 		}
 	}
@@ -144,16 +144,18 @@ func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
 		if tag == "-" || !f.IsExported() && isBookkeeping(at.Type, f) {
 			continue
 		}
-		name, options, _ := strings.Cut(tag, ",")
+		name, rest, _ := strings.Cut(tag, ",")
+		options := strings.Split(rest, ",")
+		embeds := slices.Contains(options, "embed")
 		own := field{
 			site: site{f.Type, at.addressable}, index: f.Index, goName: f.Name, name: cmp.Or(name, f.Name), tagged: name != "",
-			quoted: slices.Contains(strings.Split(options, ","), "string"),
+			quoted: slices.Contains(options, "string"), doubted: embeds, // the keys of an embedded map may be names of fields
 		}
 		inner := own.site
 		if inner.Kind() == reflect.Pointer {
 			inner = site{inner.Elem(), true}
 		}
-		embedsStruct := f.Anonymous && inner.Kind() == reflect.Struct
+		embedsStruct := (f.Anonymous || embeds && f.IsExported()) && inner.Kind() == reflect.Struct
 		switch {
 		case !f.IsExported() && !embedsStruct:
 			own.omitted = unexported
@@ -164,7 +166,7 @@ func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
 			for _, promoted := range fieldsOf(inner, true, outer) {
 				promoted.index = slices.Concat(f.Index, promoted.index)
 				promoted.goName = f.Name + "." + promoted.goName
-				promoted.behind = promoted.behind || !f.IsExported() && f.Type.Kind() == reflect.Pointer
+				promoted.doubted = promoted.doubted || !f.IsExported() && f.Type.Kind() == reflect.Pointer // decoding cannot set it
 				fields = append(fields, promoted)
 			}
 			continue

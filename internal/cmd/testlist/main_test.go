@@ -22,7 +22,7 @@ func inModule(t *testing.T) {
 	t.Setenv("GOWORK", "off")
 	t.Setenv(services.BasicVariable, "")
 	t.Setenv("SETTLE_REQUIRE_SERVICES", "")
-	require.NoError(t, os.WriteFile("go.mod", []byte("module m\n\ngo 1.26\n"), 0o600))
+	require.NoError(t, os.WriteFile("go.mod", []byte("module m\n\ngo 1.27\n"), 0o600))
 }
 
 // runModule runs testlist, and returns its exit code, its output and the rows of its times file.
