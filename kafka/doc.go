@@ -64,9 +64,9 @@
 // that topic wait. A consumer cannot start or take over the topic's partitions without it.
 //
 // A truncated log discards the ledger from the point of truncation, with a warning, and later records
-// start as first attempts. If that point is unknown, the partition restarts at its oldest record. With
-// kgo.Rack, a replica that lags during a handover can also discard the ledger. If a ledger exceeds the
-// broker's offset.metadata.max.bytes, settle warns, and a restart can repeat handled records.
+// start as first attempts. If that point is unknown, the partition may restart at its oldest record.
+// With kgo.Rack, a replica that lags during a handover can also discard the ledger. If a ledger exceeds
+// the broker's offset.metadata.max.bytes, settle warns, and a restart can repeat handled records.
 //
 // An unavailable partition delays only the messages that are published to it. However, all partitions
 // share kgo.MaxBufferedRecords and kgo.MaxBufferedBytes, so keep those above what concurrent calls

@@ -152,7 +152,7 @@ func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchParti
 		c.truncate(p, p.next)
 	case p.skippedFrom > 0 && records[0].Offset >= p.skippedFrom && p.diverges(records[0]): // at an unknown offset
 		c.truncate(p, p.skippedFrom)
-		c.seek(p, p.next)
+		c.seek(p, p.next, -1)
 		p.skippedFrom = 0
 		return nil
 	}
@@ -176,20 +176,21 @@ func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchParti
 	}
 	if needed := p.nextNeeded(); needed-p.next > max(minSeek, seekFetches*(p.next-first)) {
 		p.skippedFrom = p.next
-		c.seek(p, needed)
+		c.seek(p, needed, -1)
 	}
 	return c.fetchError(name, p, fetched.Err)
 }
 
-// seek makes the next fetch of p start at an offset. The fetching goroutine calls it, and holds mu.
-func (c *consumer) seek(p *partition, offset int64) {
+// seek makes the next fetch of p start at an offset. epoch is the leader epoch of the record before it, or -1.
+// The fetching goroutine calls it, and holds mu.
+func (c *consumer) seek(p *partition, offset int64, epoch int32) {
 	if c.poll.seeks == nil {
 		c.poll.seeks = make(map[string]map[int32]kgo.EpochOffset)
 	}
 	if c.poll.seeks[p.topic] == nil {
 		c.poll.seeks[p.topic] = make(map[int32]kgo.EpochOffset)
 	}
-	c.poll.seeks[p.topic][p.number] = kgo.EpochOffset{Offset: offset, Epoch: -1}
+	c.poll.seeks[p.topic][p.number] = kgo.EpochOffset{Offset: offset, Epoch: epoch}
 	p.next = offset
 }
 
@@ -202,7 +203,9 @@ func (c *consumer) fetchError(topic string, p *partition, err error) error {
 	if loss, ok := errors.AsType[*kgo.ErrDataLoss](err); ok {
 		if p != nil {
 			c.truncate(p, loss.ResetTo)
-			c.seek(p, p.next) // the poll may have returned records from there on before this error
+			if p.next == loss.ResetTo { // the poll may have returned records from there on before this error
+				c.seek(p, p.next, loss.ResetToEpoch)
+			}
 		}
 		return nil
 	}

@@ -68,11 +68,11 @@ func TestFetch_RepeatsTheRecordsThatCameBeforeATruncationError(t *testing.T) {
 	for _, fetched := range []kgo.FetchPartition{
 		{HighWatermark: 12, Records: recordsAt(1, 10, 11)},
 		{HighWatermark: 9, Records: recordsAt(2, 7, 8)},
-		{Err: &kgo.ErrDataLoss{ConsumedTo: 12, ResetTo: 7}},
+		{Err: &kgo.ErrDataLoss{ConsumedTo: 12, ResetTo: 7, ResetToEpoch: 1}},
 	} {
 		require.NoError(t, c.accept(p.topic, p.id, &fetched))
 	}
-	require.EqualValues(t, 7, c.poll.seeks[p.topic][0].Offset)
+	require.Equal(t, kgo.EpochOffset{Offset: 7, Epoch: 1}, c.poll.seeks[p.topic][0], "the epoch detects a second truncation")
 	require.NoError(t, c.accept(p.topic, p.id, &kgo.FetchPartition{HighWatermark: 10, Records: recordsAt(2, 7, 8, 9)}))
 	_, offsets := takeAll(p)
 	assert.Equal(t, []int64{7, 8, 9}, offsets)

@@ -37,8 +37,8 @@ func (c *consumer) join(ctx context.Context) (err error) {
 		kgo.Balancers(s.balancer()), kgo.DisableAutoCommit(), kgo.KeepControlRecords(),
 		kgo.SessionTimeout(s.sessionTimeout()), kgo.RebalanceTimeout(s.rebalanceTimeout()),
 		kgo.HeartbeatInterval(min(time.Second, s.sessionTimeout()/10)),
-		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), // if the point of a truncation is unknown, any later offset may skip records
+		// If the client cannot locate a truncation, any offset but the oldest may skip records.
+		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.OnPartitionsAssigned(func(_ context.Context, _ *kgo.Client, added map[string][]int32) {
 			if len(added) == 0 {
 				signal(c.joined)
