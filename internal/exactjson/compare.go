@@ -20,6 +20,7 @@ const (
 	rounded     = "is a number in an interface value, where it is decoded as a float64 and rounded; use a concrete type, such as int64 or json.Number"
 	notUTF8     = "is not valid UTF-8; use []byte, or strings.ToValidUTF8"
 	notText     = "is decoded as another key; use a string or a number as the key type"
+	overridden  = "is encoded by the AppendText method of an embedded field, instead of its MarshalText; implement AppendText too"
 	changed     = "is different after decoding; implement both json.Marshaler and json.Unmarshaler, also for a struct that embeds a type with these methods"
 )
 
@@ -55,7 +56,10 @@ func (c checker) compare(v, after reflect.Value) *loss {
 		return c.compareTarget(v, after)
 	}
 	s := shapeOf(site{v.Type(), v.CanAddr()})
-	if s.borrows && !after.IsValid() && !c.numbersOnly {
+	if s.twoTexts && !c.numbersOnly && !v.IsZero() && textsDiffer(v) {
+		return &loss{reason: overridden}
+	}
+	if (s.borrows || s.open) && !after.IsValid() && !c.numbersOnly {
 		if decoded := reflect.New(v.Type()); json.Unmarshal(encode(v), decoded.Interface()) == nil {
 			after = decoded.Elem()
 		}
@@ -167,7 +171,7 @@ func (c checker) compareEntries(v, after reflect.Value) *loss {
 	for entry := v.MapRange(); entry.Next(); {
 		key := entry.Key()
 		if isIndirectKey(key.Type()) {
-			if key.Kind() == reflect.Pointer || key.Elem().Kind() != reflect.String {
+			if key.Kind() == reflect.Pointer || key.IsNil() || key.Elem().Type() != reflect.TypeFor[string]() {
 				return &loss{"[key]", notText}
 			}
 			key = key.Elem()
@@ -200,6 +204,19 @@ func encode(v reflect.Value) []byte {
 	}
 	encoded, _ := json.Marshal(v.Interface())
 	return encoded
+}
+
+// textsDiffer reports whether the two methods of a [texter] return different texts.
+func textsDiffer(v reflect.Value) bool {
+	if v.CanAddr() {
+		v = v.Addr()
+	}
+	if !v.CanInterface() {
+		return false
+	}
+	appended, _ := v.Interface().(texter).AppendText(nil) // encoding has already called it
+	marshaled, err := v.Interface().(texter).MarshalText()
+	return err != nil || !bytes.Equal(appended, marshaled)
 }
 
 func roundsScalar(v reflect.Value) bool {

@@ -2,6 +2,8 @@ package exactjson
 
 import (
 	"cmp"
+	"encoding"
+	"encoding/json/v2"
 	"reflect"
 	"slices"
 	"strings"
@@ -32,7 +34,11 @@ type shape struct {
 	encodes, decodes bool // with its own methods
 	// borrows reports that those methods may belong to an embedded field, and omit the other fields.
 	borrows bool
-	fields  []field
+	// twoTexts reports that an AppendText method, which may belong to an embedded field, replaces MarshalText.
+	twoTexts bool
+	// open reports that a map adds its keys to the fields, whose names they may repeat.
+	open   bool
+	fields []field
 }
 
 // trusted reports whether the type is responsible for both directions.
@@ -46,7 +52,8 @@ type field struct {
 	name    string // in JSON
 	tagged  bool   // the name is from a tag
 	quoted  bool   // a number is encoded as a string
-	doubted bool   // only decoding shows whether it is restored
+	behind  bool   // it is behind a pointer that decoding cannot set
+	embeds  bool   // it has the embed option
 	omitted string // why JSON omits it, or empty
 }
 
@@ -67,11 +74,11 @@ func riskOf(t reflect.Type) risk {
 // survey returns the highest risk among the sites that are reachable from at, and not yet seen.
 func survey(at site, seen map[site]bool) (r risk) {
 	s := shapeOf(at)
-	if seen[at] || s.trusted() {
+	if seen[at] || s.trusted() && !s.twoTexts {
 		return none
 	}
 	seen[at] = true
-	if s.encodes || s.decodes {
+	if s.encodes || s.decodes || s.open {
 		return uncertain
 	}
 	switch at.Kind() {
@@ -94,7 +101,7 @@ func survey(at site, seen map[site]bool) (r risk) {
 		switch {
 		case f.omitted != "":
 			r = max(r, visible)
-		case f.doubted:
+		case f.behind:
 			return uncertain
 		default:
 			r = max(r, survey(f.site, seen))
@@ -116,6 +123,8 @@ func shapeOf(at site) *shape {
 		s.borrows = s.encodes && borrows(at.Type)
 		s.fields = fieldsOf(at, !s.encodes, nil)
 		markConflicts(s.fields)
+		s.twoTexts = hasTwoTexts(at)
+		s.open = slices.ContainsFunc(s.fields, func(f field) bool { return f.embeds })
 	}
 	shapes.Store(at, s)
 	return s
@@ -124,6 +133,30 @@ func shapeOf(at site) *shape {
 // isIndirectKey reports whether JSON stores what a map key of type t refers to, without its type or identity.
 func isIndirectKey(t reflect.Type) bool {
 	return (t.Kind() == reflect.Interface || t.Kind() == reflect.Pointer) && !body.HasEncoder(t)
+}
+
+// texter is a type with both methods for text. encoding/json prefers AppendText.
+type texter interface {
+	encoding.TextAppender
+	encoding.TextMarshaler
+}
+
+// hasTwoTexts reports whether a struct is a texter that is encoded as text, and embeds an AppendText method.
+func hasTwoTexts(at site) bool {
+	t := at.Type
+	if at.addressable {
+		t = reflect.PointerTo(t)
+	}
+	if !t.Implements(reflect.TypeFor[texter]()) || t.Implements(reflect.TypeFor[json.Marshaler]()) || t.Implements(reflect.TypeFor[json.MarshalerTo]()) {
+		return false
+	}
+	appender := reflect.TypeFor[encoding.TextAppender]()
+	for f := range at.Fields() {
+		if f.Anonymous && (f.Type.Implements(appender) || reflect.PointerTo(f.Type).Implements(appender)) {
+			return true
+		}
+	}
+	return false
 }
 
 func borrows(t reflect.Type) bool {
@@ -146,16 +179,15 @@ func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
 		}
 		name, rest, _ := strings.Cut(tag, ",")
 		options := strings.Split(rest, ",")
-		embeds := slices.Contains(options, "embed")
 		own := field{
 			site: site{f.Type, at.addressable}, index: f.Index, goName: f.Name, name: cmp.Or(name, f.Name), tagged: name != "",
-			quoted: slices.Contains(options, "string"), doubted: embeds, // the keys of an embedded map may be names of fields
+			quoted: slices.Contains(options, "string"), embeds: slices.Contains(options, "embed"),
 		}
 		inner := own.site
 		if inner.Kind() == reflect.Pointer {
 			inner = site{inner.Elem(), true}
 		}
-		embedsStruct := (f.Anonymous || embeds && f.IsExported()) && inner.Kind() == reflect.Struct
+		embedsStruct := (f.Anonymous || own.embeds && f.IsExported()) && inner.Kind() == reflect.Struct
 		switch {
 		case !f.IsExported() && !embedsStruct:
 			own.omitted = unexported
@@ -166,7 +198,7 @@ func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
 			for _, promoted := range fieldsOf(inner, true, outer) {
 				promoted.index = slices.Concat(f.Index, promoted.index)
 				promoted.goName = f.Name + "." + promoted.goName
-				promoted.doubted = promoted.doubted || !f.IsExported() && f.Type.Kind() == reflect.Pointer // decoding cannot set it
+				promoted.behind = promoted.behind || !f.IsExported() && f.Type.Kind() == reflect.Pointer
 				fields = append(fields, promoted)
 			}
 			continue
