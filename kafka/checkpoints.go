@@ -4,14 +4,19 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 )
@@ -30,6 +35,26 @@ const (
 type checkpoint struct {
 	Offset   int64  `json:"offset"`
 	Metadata string `json:"metadata"`
+
+	written time.Time // the timestamp of the record
+}
+
+// checkpoints holds the newest checkpoint of each key.
+type checkpoints map[string]checkpoint
+
+// merge adds the checkpoints of another topic. A group has both if its own topic was unusable for a time.
+func (all checkpoints) merge(other checkpoints) {
+	for key, saved := range other {
+		if known, ok := all[key]; !ok || !saved.written.Before(known.written) {
+			all[key] = saved
+		}
+	}
+}
+
+// pendingCheckpoint is an accepted commit whose checkpoint is not confirmed yet.
+type pendingCheckpoint struct {
+	partition *partition
+	ledger    ledger
 }
 
 // checkpointKey includes the topic ID, so that a recreated topic does not inherit checkpoints.
@@ -37,22 +62,29 @@ func (t *topicInfo) checkpointKey(id partitionID) string {
 	return fmt.Sprintf("%s:%x:%d", targetOf(t.group, id.topic), t.id, id.number)
 }
 
-// chooseCheckpointTopic returns the topic for the checkpoints of a session, or "" if there is none.
+const withoutCheckpoints = "finished records run again if the group's offsets expire"
+
+// checkpointUse returns the group's own topic for checkpoints.
+func (s *Subscription) checkpointUse() topicUse {
+	return topicUse{setting: "CreateTopics", name: s.derivedTopic("checkpoints"), consumed: true, copies: true, compacted: true}
+}
+
+// chooseCheckpointTopic returns the topic for the checkpoints of a session, or "" if it writes none. That
+// is RedriveTopic if the group's own topic is missing or forbidden, or expires its records.
 func (s *Subscription) chooseCheckpointTopic(ctx context.Context, logger *slog.Logger) (string, error) {
 	if !s.fromJobs {
 		return "", nil
 	}
-	own := topicUse{setting: "CreateTopics", name: s.derivedTopic("checkpoints"), consumed: true, copies: true, compacted: true}
-	obstacle, err := s.provideOptionalTopic(ctx, logger, own)
-	switch {
-	case obstacle == nil:
-		return own.name, err
-	case s.RedriveTopic != "":
-		logger.Info("kafka: checkpoints are stored in the redrive topic", "topic", s.RedriveTopic, "reason", obstacle.Reason, "hint", obstacle.Fix)
-	default:
-		logger.Warn("kafka: no topic for checkpoints", "reason", obstacle.Reason, "hint", obstacle.Fix,
-			"effect", "finished records run again if the group's offsets expire")
+	own := s.checkpointUse()
+	err := s.provideTopic(ctx, logger, own)
+	if err == nil {
+		err = s.Broker.checkKeepsRecords(ctx, s.Name(), own.setting, own.name, withoutCheckpoints)
 	}
+	obstacle, ok := errors.AsType[*settle.ConfigError](err)
+	if !ok || obstacle.Setting != own.setting || s.RedriveTopic == "" {
+		return own.name, err
+	}
+	logger.Info("kafka: checkpoints are stored in the redrive topic", "topic", s.RedriveTopic, "reason", obstacle.Reason, "hint", obstacle.Fix)
 	return s.RedriveTopic, nil
 }
 
@@ -80,36 +112,66 @@ func (c *consumer) readCheckpoints(ctx context.Context, commits kadm.OffsetRespo
 	if !needed || c.checkpointTopic == "" {
 		return nil
 	}
-	s := c.source
-	if s.RedriveTopic != "" && s.RedriveTopic != c.checkpointTopic {
-		// It has checkpoints only from a time when their own topic was unusable, so it must not prevent a start.
-		opening, cancel := context.WithTimeout(ctx, c.lookupTimeout())
-		defer cancel()
-		log, err := s.Broker.openReader(opening, s.Name(), s.RedriveTopic)
-		if err == nil {
-			err = c.loadCheckpoints(ctx, log, known)
-		}
-		if err != nil && ctx.Err() == nil {
-			c.reg.Logger.Warn("cannot search the redrive topic for earlier checkpoints", "error", err)
-		}
-	}
-	log, err := s.Broker.openReader(ctx, s.Name(), c.checkpointTopic)
+	all := c.readEarlierCheckpoints(ctx)
+	current, err := c.source.loadCheckpoints(ctx, c.checkpointTopic)
 	if err != nil {
 		return err
 	}
-	return c.loadCheckpoints(ctx, log, known)
+	all.merge(current)
+	for key, id := range known {
+		if saved, ok := all[key]; ok {
+			c.topics[id.topic].checkpoints[id.number] = saved
+		}
+	}
+	return nil
 }
 
-// loadCheckpoints stores the last checkpoint of each known key in log.
-func (c *consumer) loadCheckpoints(ctx context.Context, log *topicReader, known map[string]partitionID) error {
+// readEarlierCheckpoints returns the checkpoints in the topic that this session does not write to. An
+// earlier session may have used that topic, but it must not prevent a start.
+func (c *consumer) readEarlierCheckpoints(ctx context.Context) checkpoints {
+	s := c.source
+	topic := s.RedriveTopic
+	if topic == c.checkpointTopic {
+		topic = s.checkpointUse().name
+	}
+	found := make(checkpoints)
+	if topic == "" {
+		return found
+	}
+	opening, cancel := context.WithTimeout(ctx, c.lookupTimeout())
+	defer cancel()
+	log, err := s.Broker.openReader(opening, s.Name(), topic, kmsg.ACLOperationRead)
+	if err == nil {
+		err = found.load(ctx, log)
+	}
+	isAbsent := errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kerr.TopicAuthorizationFailed)
+	if err != nil && !isAbsent && ctx.Err() == nil {
+		c.reg.Logger.Warn("cannot search for earlier checkpoints", "topic", topic, "error", err)
+	}
+	return found
+}
+
+// loadCheckpoints returns the checkpoints in a topic.
+func (s *Subscription) loadCheckpoints(ctx context.Context, topic string) (checkpoints, error) {
+	log, err := s.Broker.openReader(ctx, s.Name(), topic)
+	if err != nil {
+		return nil, err
+	}
+	found := make(checkpoints)
+	return found, found.load(ctx, log)
+}
+
+// load stores the last checkpoint of each key in log. It skips the redriven records of a redrive topic.
+func (all checkpoints) load(ctx context.Context, log *topicReader) error {
 	for {
 		record, err := log.next(ctx, false)
 		if record == nil {
 			return err
 		}
-		var saved checkpoint
-		if id, ok := known[string(record.Key)]; ok && json.Unmarshal(record.Value, &saved) == nil && saved.Offset >= 0 {
-			c.topics[id.topic].checkpoints[id.number] = saved
+		saved := checkpoint{written: record.Timestamp}
+		isCheckpoint := strings.HasPrefix(lastHeader(record, HeaderFor), targetOf("", ""))
+		if isCheckpoint && json.Unmarshal(record.Value, &saved) == nil && saved.Offset >= 0 {
+			all[string(record.Key)] = saved
 		}
 	}
 }
@@ -144,13 +206,13 @@ func (c *consumer) noteCheckpoint(s *snapshot) {
 	if c.checkpointTopic == "" || unused || s.uncommitted == 0 && !s.refresh {
 		return
 	}
-	p.pendingCheckpoint = &s.ledger
+	c.pendingCheckpoints[p.partitionID] = &pendingCheckpoint{p, s.ledger}
 	signal(c.checkpointDue)
 }
 
-var checkpointsTask = outage.Task{Name: "writing checkpoints", Effect: "finished records run again if the group's offsets expire"}
+var checkpointsTask = outage.Task{Name: "writing checkpoints", Effect: withoutCheckpoints}
 
-// runCheckpoints writes checkpoints until the session ends. Close writes the last ones.
+// runCheckpoints writes checkpoints until the session ends. A rebalance and Close write the last ones.
 func (c *consumer) runCheckpoints() {
 	interval := checkpointInterval
 	if c.checkpointTopic == c.source.RedriveTopic {
@@ -168,10 +230,16 @@ func (c *consumer) runCheckpoints() {
 	}
 }
 
-// writeLastCheckpoints is writeCheckpoints for Close.
+// writeLastCheckpoints writes the pending checkpoints before the session gives partitions up.
 func (c *consumer) writeLastCheckpoints(ctx context.Context) {
+	c.mu.Lock()
+	pending := len(c.pendingCheckpoints)
+	c.unlock()
+	if pending == 0 {
+		return
+	}
 	if err := c.writeCheckpoints(ctx); err != nil {
-		c.reg.Logger.Warn("cannot write the last checkpoints", "error", err, "effect", checkpointsTask.Effect)
+		c.reg.Logger.Warn("cannot write the last checkpoints", "error", err, "effect", withoutCheckpoints)
 	}
 }
 
@@ -185,40 +253,59 @@ func (c *consumer) writeCheckpoints(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	pending := make(map[*partition]*ledger)
 	c.mu.Lock()
-	for _, p := range c.partitions {
-		if p.pendingCheckpoint != nil {
-			pending[p] = p.pendingCheckpoint
-		}
-	}
+	pending := maps.Clone(c.pendingCheckpoints)
 	c.unlock()
-	var records []*kgo.Record
-	for p, l := range pending {
-		records = append(records, p.checkpointRecord(c.checkpointTopic, *l))
+	records, err := c.checkpointRecords(ctx, pending)
+	if err == nil {
+		err = cmp.Or(c.source.Broker.produce(ctx, records)...)
 	}
-	err := cmp.Or(c.source.Broker.produce(ctx, records)...)
 	if err != nil {
 		signal(c.checkpointDue)
 		return err
 	}
 	c.mu.Lock()
 	defer c.unlock()
-	for p, l := range pending {
-		if p.pendingCheckpoint == l {
-			p.pendingCheckpoint = nil
+	maps.DeleteFunc(c.pendingCheckpoints, func(id partitionID, p *pendingCheckpoint) bool { return pending[id] == p })
+	return nil
+}
+
+// checkpointRecords returns the records for pending checkpoints.
+//
+// If the session has lost a partition, another member or an operator may have committed it since. The
+// checkpoint of this session's older commit would undo that, so it copies the group's current commit.
+func (c *consumer) checkpointRecords(ctx context.Context, pending map[partitionID]*pendingCheckpoint) (records []*kgo.Record, err error) {
+	lost := make(map[partitionID]bool)
+	c.mu.Lock()
+	for id, p := range pending {
+		if c.byID[id] != p.partition || c.lost != nil && c.lost != errSessionClosed {
+			lost[id] = true
 		}
 	}
-	return nil
+	c.unlock()
+	var commits kadm.OffsetResponses
+	if len(lost) > 0 {
+		if commits, err = c.source.fetchCommits(ctx); err != nil {
+			return nil, err
+		}
+	}
+	for id, p := range pending {
+		l := p.ledger
+		if commit := commitOf(commits, id); lost[id] && !needsCheckpoint(commit.At, commit.Metadata) {
+			l, _ = decodeLedger(commit.At, commit.Metadata)
+		}
+		records = append(records, c.topics[id.topic].checkpointRecord(c.checkpointTopic, id, l))
+	}
+	return records, nil
 }
 
 // checkpointRecord returns the checkpoint of a committed ledger. It is addressed to the empty group, so
 // every consumer skips it.
-func (p *partition) checkpointRecord(topic string, l ledger) *kgo.Record {
+func (t *topicInfo) checkpointRecord(topic string, id partitionID, l ledger) *kgo.Record {
 	l.unclean = false // a running consumer always commits that, so it is no evidence of a crash
 	metadata, _ := l.encode(time.Now().UnixMilli(), maxLedger)
 	r := &kgo.Record{
-		Topic: topic, Key: []byte(p.checkpointKey(p.partitionID)),
+		Topic: topic, Key: []byte(t.checkpointKey(id)),
 		Value: fmt.Appendf(nil, `{"offset":%d,"metadata":%q}`, l.offset(), metadata),
 	}
 	addText(r, HeaderFor, targetOf("", topic))

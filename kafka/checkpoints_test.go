@@ -134,7 +134,7 @@ func TestJobs_ReplayOverridesCheckpoints(t *testing.T) {
 
 func TestCheckpoint_KeepsItsFormat(t *testing.T) {
 	p := newPartition(partitionID{"orders", 2}, &topicInfo{group: "billing", id: [16]byte{15: 0xab}}, ledger{}, false)
-	r := p.checkpointRecord("orders.billing.redrive", ledger{mark: 7, epoch: -1, unclean: true})
+	r := p.checkpointRecord("orders.billing.redrive", p.partitionID, ledger{mark: 7, epoch: -1, unclean: true})
 	assert.Equal(t, "billing@orders:"+strings.Repeat("0", 30)+"ab:2", string(r.Key))
 	assert.Equal(t, `{"offset":7,"metadata":""}`, string(r.Value))
 	assert.Equal(t, "@orders.billing.redrive", lastHeader(r, HeaderFor))

@@ -59,6 +59,8 @@ type consumer struct {
 	established bool                       // the group has or had committed offsets
 	adopted     map[copyOrigin]bool        // their copies are not strays
 
+	pendingCheckpoints map[partitionID]*pendingCheckpoint // they outlast the assignment
+
 	ledgerLimit    int           // the longest metadata that the broker is assumed to accept
 	commitLimit    int           // likewise for a whole request, in bytes
 	nextCommit     time.Time     // when commitTimer fires
@@ -76,7 +78,7 @@ func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topi
 		source: s, reg: r, topics: topics, maxUncommitted: cmp.Or(s.MaxUncommitted, defaultMaxUncommitted),
 		commitTurn: signal(), joined: signal(), deliverable: signal(), hungry: signal(), quiet: signal(), assigned: signal(),
 		commitTimer: time.NewTimer(0), commitNow: signal(), callbackTurn: signal(),
-		moveTurn: signal(), checkpointTurn: signal(), checkpointDue: signal(),
+		moveTurn: signal(), checkpointTurn: signal(), checkpointDue: signal(), pendingCheckpoints: make(map[partitionID]*pendingCheckpoint),
 		byID: make(map[partitionID]*partition), ledgerLimit: maxLedger, commitLimit: maxCommitSize,
 		announced: make(map[partitionID]*partition), adopted: make(map[copyOrigin]bool),
 		memory: waitingMemory{limit: cmp.Or(s.MaxWaitingBytes, defaultMaxWaitingBytes)},
@@ -296,9 +298,7 @@ func (c *consumer) Close(ctx context.Context) error {
 	c.rescueDeleted(brokerCtx, all)
 	c.endGuard(all)
 	err := c.commitUntilDone(brokerCtx)
-	if err == nil && c.checkpointTopic != "" {
-		c.writeLastCheckpoints(brokerCtx)
-	}
+	c.writeLastCheckpoints(brokerCtx)
 	c.mu.Lock()
 	c.dropAll()
 	c.unlock()

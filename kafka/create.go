@@ -34,28 +34,23 @@ type topicShape struct {
 	minInSync, maxBytes  int64
 }
 
-// provideOptionalTopic applies CreateTopics to a topic without which the subscription can run. It returns
-// an obstacle if the topic stays missing or a permission is missing, and err for any other failure.
-func (s *Subscription) provideOptionalTopic(ctx context.Context, logger *slog.Logger, use topicUse) (obstacle *settle.ConfigError, err error) {
+// provideTopic checks a topic and its permissions. With CreateTopics, it creates a missing one.
+func (s *Subscription) provideTopic(ctx context.Context, logger *slog.Logger, use topicUse) error {
 	describe := func() error {
-		_, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, use.permissions()...)
+		_, err := s.describeUse(ctx, use)
 		return err
 	}
-	if err = describe(); errors.Is(err, kerr.UnknownTopicOrPartition) && s.CreateTopics {
-		var shape topicShape
-		if shape, err = s.sourceShape(ctx, logger); err != nil {
-			return nil, err
-		}
-		if err = s.createTopic(ctx, logger, use, shape); err == nil {
-			if err = retryWhileMissing(ctx, describe); errors.Is(err, kerr.UnknownTopicOrPartition) {
-				return nil, err
-			}
-		}
+	if err := describe(); !errors.Is(err, kerr.UnknownTopicOrPartition) || !s.CreateTopics {
+		return err
 	}
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == use.setting {
-		return config, nil
+	shape, err := s.sourceShape(ctx, logger)
+	if err != nil {
+		return err
 	}
-	return nil, err
+	if err := s.createTopic(ctx, logger, use, shape); err != nil {
+		return err
+	}
+	return retryWhileMissing(ctx, describe)
 }
 
 // createTopics creates the missing topics that take copies.
@@ -65,7 +60,7 @@ func (s *Subscription) createTopics(ctx context.Context, r settle.Registration) 
 		if !use.copies {
 			continue
 		}
-		_, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, use.permissions()...)
+		_, err := s.describeUse(ctx, use)
 		if errors.Is(err, kerr.UnknownTopicOrPartition) {
 			missing = append(missing, use)
 		} else if err != nil {
@@ -134,11 +129,37 @@ func (s *Subscription) sourceShape(ctx context.Context, logger *slog.Logger) (sh
 	return shape, nil
 }
 
+// isPermanent reports whether the topic keeps its records indefinitely, as for dead letters and checkpoints.
+func (use topicUse) isPermanent() bool { return !use.consumed || use.compacted }
+
+// retention returns the retention.ms of a new topic.
+func (use topicUse) retention() string {
+	if use.isPermanent() {
+		return "-1"
+	}
+	return strconv.FormatInt(copyRetention.Milliseconds(), 10)
+}
+
+// createCommand returns the command with which an operator creates the topic.
+func (use topicUse) createCommand() string {
+	command := fmt.Sprintf("kafka-topics.sh --create --topic %s --config retention.ms=%s", use.name, use.retention())
+	if use.compacted {
+		command += " --config cleanup.policy=compact"
+	}
+	return command
+}
+
+// noteCreation remembers a topic if err, the result of its creation, shows that it exists.
+func (b *Broker) noteCreation(topic string, err error) {
+	if err == nil || errors.Is(err, kerr.TopicAlreadyExists) {
+		b.created.Store(topic, true)
+	}
+}
+
 // createTopic creates one topic, unless another process has just done so.
 func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use topicUse, shape topicShape) error {
-	retention := strconv.FormatInt(copyRetention.Milliseconds(), 10)
-	if !use.consumed || use.compacted { // dead letters or checkpoints
-		retention = "-1"
+	retention := use.retention()
+	if use.isPermanent() {
 		shape.partitions = 1
 	}
 	configs := map[string]*string{"cleanup.policy": new("delete"), "retention.ms": &retention, "retention.bytes": new("-1")}
@@ -153,6 +174,7 @@ func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use
 		configs["max.message.bytes"] = new(strconv.FormatInt(min(shape.maxBytes+copyHeadroom, math.MaxInt32), 10))
 	}
 	response, err := kadm.NewClient(s.Broker.client).CreateTopic(ctx, int32(shape.partitions), int16(shape.replicas), configs, use.name)
+	s.Broker.noteCreation(use.name, err)
 	switch {
 	case err == nil:
 		logger.Info("kafka: topic created", "topic", use.name, "partitions", shape.partitions, "retention_ms", retention)
@@ -162,10 +184,7 @@ func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use
 	case !isDenial(err):
 		return s.Broker.connectionError(s.Name(), fmt.Errorf("create topic %q: %w", use.name, err))
 	}
-	fix := fmt.Sprintf("create it with kafka-topics.sh --create --topic %s --partitions %d --config retention.ms=%s", use.name, shape.partitions, retention)
-	if use.compacted {
-		fix += " --config cleanup.policy=compact"
-	}
+	fix := fmt.Sprintf("create it with %s --partitions %d", use.createCommand(), shape.partitions)
 	for _, name := range []string{"min.insync.replicas", "max.message.bytes"} {
 		if value := configs[name]; value != nil {
 			fix += fmt.Sprintf(" --config %s=%s", name, *value)

@@ -58,10 +58,18 @@ func (s *Subscription) Partitions(ctx context.Context) ([]settle.Partition, erro
 // storedPartition is the broker's state of a group on one partition.
 type storedPartition struct {
 	partitionID
+	topicID    [16]byte
 	start, end int64       // of the log
 	commit     kadm.Offset // At is -1 if there is none
 	ledger     ledger      // without a commit, its mark is where a consumer would start
+
+	// Only readStopped sets these.
+	resumed          bool     // the ledger comes from a checkpoint
+	checkpointTopics []string // where a change must write the checkpoint
 }
+
+// hasPosition reports whether the group has an offset or a checkpoint for the partition.
+func (p *storedPartition) hasPosition() bool { return p.commit.At >= 0 || p.resumed }
 
 // waiting returns the entries of the ledger whose records retention has not deleted.
 func (p *storedPartition) waiting() (records []settle.WaitingRecord) {
@@ -101,10 +109,13 @@ func (s *Subscription) consumedTopics() (names []string) {
 
 // readPartitions returns every partition that the subscription consumes.
 func (s *Subscription) readPartitions(ctx context.Context) ([]*storedPartition, error) {
+	topicIDs := make(map[string][16]byte)
 	for _, use := range s.topicUses("") {
-		if _, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name); err != nil {
+		metadata, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name)
+		if err != nil {
 			return nil, err
 		}
+		topicIDs[use.name] = metadata.TopicID
 	}
 	commits, err := s.fetchCommits(ctx)
 	if err != nil {
@@ -124,7 +135,10 @@ func (s *Subscription) readPartitions(ctx context.Context) ([]*storedPartition, 
 	for _, topic := range topics {
 		for _, number := range slices.Sorted(maps.Keys(ends[topic])) {
 			id := partitionID{topic, number}
-			p := &storedPartition{partitionID: id, start: starts[topic][number].Offset, end: ends[topic][number].Offset, commit: commitOf(commits, id)}
+			p := &storedPartition{
+				partitionID: id, topicID: topicIDs[topic],
+				start: starts[topic][number].Offset, end: ends[topic][number].Offset, commit: commitOf(commits, id),
+			}
 			switch {
 			case p.commit.At >= 0:
 				p.ledger, _ = decodeLedger(p.commit.At, p.commit.Metadata)

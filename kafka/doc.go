@@ -74,9 +74,9 @@
 //
 // # Checkpoints
 //
-// [Broker.Jobs] writes its checkpoints every 5 s and at a stop. If it has to use the redrive topic, it
-// writes them once a minute, and they last for that topic's retention. The last ones then count as
-// backlog while the group is stopped.
+// [Broker.Jobs] writes its checkpoints every 5 s, in a rebalance and at a stop. If it has to use the
+// redrive topic, it writes them once a minute, and they last for that topic's retention. The last ones then
+// count as backlog while the group is stopped. [Subscription.Replay] and [Subscription.Repair] update them.
 //
 // # Ranges of delays
 //

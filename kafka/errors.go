@@ -79,7 +79,8 @@ func checkTopicName(name string) string {
 
 // describeTopic returns the current metadata of a topic. It returns a ConfigError for setting if the
 // topic is missing or an operation on it is not permitted. The error for a missing topic wraps
-// kerr.UnknownTopicOrPartition.
+// kerr.UnknownTopicOrPartition. It is no ConfigError if settle has just created the topic, so that a
+// start waits for a slow broker.
 func (b *Broker) describeTopic(ctx context.Context, source, setting, topic string, needs ...kmsg.ACLOperation) (*kmsg.MetadataResponseTopic, error) {
 	if reason := checkTopicName(topic); reason != "" {
 		return nil, &settle.ConfigError{Source: source, Setting: setting, Reason: reason}
@@ -98,6 +99,9 @@ func (b *Broker) describeTopic(ctx context.Context, source, setting, topic strin
 	}
 	t := &response.Topics[0]
 	err = kerr.ErrorForCode(t.ErrorCode)
+	if _, isNew := b.created.Load(topic); isNew && errors.Is(err, kerr.UnknownTopicOrPartition) {
+		return nil, fmt.Errorf("%s: topic %q was created, but the broker does not report it yet: %w", source, topic, err)
+	}
 	const unreported = -1 << 31
 	denied := func(op kmsg.ACLOperation) bool { return t.AuthorizedOperations&(1<<op) == 0 }
 	if err == nil && t.AuthorizedOperations != unreported && slices.ContainsFunc(needs, denied) {

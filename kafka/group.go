@@ -222,7 +222,7 @@ func (c *consumer) restore(id partitionID, commit kmsg.OffsetFetchResponseGroupT
 }
 
 // revoke gives up partitions in a rebalance. It withdraws their prefetched deliveries, waits for their
-// running handlers and commits. The session's other partitions continue meanwhile.
+// running handlers, commits and writes checkpoints. The session's other partitions continue meanwhile.
 func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][]int32) {
 	var parts []*partition
 	c.mu.Lock()
@@ -252,6 +252,7 @@ func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][
 	if err != nil && c.ctx.Err() == nil {
 		c.reg.Logger.Warn("commit failed in a rebalance", "error", err, "hint", "the next owner repeats the records that were handled since the last commit")
 	}
+	c.writeLastCheckpoints(ctx)
 	c.mu.Lock()
 	for _, p := range parts {
 		c.drop(p)

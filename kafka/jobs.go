@@ -17,8 +17,8 @@ import (
 // reported when the runtime starts.
 //
 // Checkpoints are copies of the group's commits. The group resumes from them if Kafka deletes its offsets,
-// by default after seven days without a consumer. If their topic cannot be created, read or written, they
-// go to RedriveTopic.
+// by default after seven days without a consumer. If their topic cannot be created, read or written, or
+// expires its records, they go to RedriveTopic. Without RedriveTopic, the start then fails.
 //
 // The topic must exist, or be created by [Subscription.Prepare]. The subscription is also the target of
 // an enqueue or a schedule; see [Subscription.Publish].

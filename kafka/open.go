@@ -83,12 +83,27 @@ func (use topicUse) permissions() (needs []kmsg.ACLOperation) {
 	return needs
 }
 
+// describeUse is describeTopic for a topic of the subscription. If a topic that settle writes to may be
+// missing, the error has the command that creates it with safe settings.
+func (s *Subscription) describeUse(ctx context.Context, use topicUse) (*kmsg.MetadataResponseTopic, error) {
+	metadata, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, use.permissions()...)
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && use.copies {
+		switch {
+		case errors.Is(err, kerr.UnknownTopicOrPartition):
+			config.Fix = "create it with " + use.createCommand()
+		case errors.Is(err, kerr.TopicAuthorizationFailed):
+			config.Fix += "; to create it, run " + use.createCommand()
+		}
+	}
+	return metadata, err
+}
+
 // inspect returns the topics to consume by name, or a ConfigError if a topic or a permission is missing.
 func (s *Subscription) inspect(ctx context.Context, r settle.Registration) (map[string]*topicInfo, error) {
 	topics := make(map[string]*topicInfo)
 	admin := kadm.NewClient(s.Broker.client)
 	for _, use := range s.topicUses(r.DeadLetter) {
-		metadata, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, use.permissions()...)
+		metadata, err := s.describeUse(ctx, use)
 		if err != nil {
 			return nil, err
 		}
@@ -155,6 +170,23 @@ func (t *topicInfo) readSettings(ctx context.Context, admin *kadm.Client, name s
 		t.sizeLimited = false
 	}
 	return nil
+}
+
+// checkKeepsRecords returns a ConfigError for setting if a topic is known to expire its records, which
+// would have the given effect. A topic whose settings the client may not read passes.
+func (b *Broker) checkKeepsRecords(ctx context.Context, source, setting, topic, effect string) error {
+	var t topicInfo
+	switch err := t.readSettings(ctx, kadm.NewClient(b.client), topic); {
+	case err == nil && (t.retention >= 0 || t.sizeLimited):
+		return &settle.ConfigError{
+			Source: source, Setting: setting, Reason: fmt.Sprintf("topic %q expires its records, so %s", topic, effect),
+			Fix: "compact it with kafka-configs.sh --alter --topic " + topic + " --add-config cleanup.policy=compact",
+		}
+	case err == nil, isDenial(err):
+		return nil
+	default:
+		return b.connectionError(source, fmt.Errorf("cannot read the settings of topic %q: %w", topic, err))
+	}
 }
 
 // warnUnchecked logs that readSettings failed, and what compaction of the topic would do.

@@ -58,8 +58,7 @@ type partition struct {
 	uncommitted    int    // settled deliveries that no commit covers
 	committed      int64  // the offset of the latest commit, or where the partition started
 
-	refreshed         time.Time // when the latest commit with snapshot.refresh was sent
-	pendingCheckpoint *ledger   // committed, and not yet confirmed as a checkpoint; or nil
+	refreshed time.Time // when the latest commit with snapshot.refresh was sent
 
 	crashState
 

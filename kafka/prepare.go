@@ -79,6 +79,7 @@ func (s *Subscription) createJobTopic(ctx context.Context) error {
 	retention := strconv.FormatInt(copyRetention.Milliseconds(), 10)
 	configs := map[string]*string{"cleanup.policy": new("delete"), "retention.ms": &retention, "retention.bytes": new("-1")}
 	response, err := kadm.NewClient(s.Broker.client).CreateTopic(ctx, brokerDefault, brokerDefault, configs, s.Topic)
+	s.Broker.noteCreation(s.Topic, err)
 	switch {
 	case err == nil:
 		s.Broker.logger.Info("kafka: topic created", "topic", s.Topic, "partitions", response.NumPartitions, "retention_ms", retention)

@@ -43,6 +43,7 @@ type removals struct {
 
 	turn    chan struct{} // a lock that is held during I/O; it guards the fields below
 	topicID [16]byte      // of the companion topic
+	checked [16]byte      // the ID of the companion topic, once checkKeepsRecords has passed
 	next    map[int]int64 // by partition, the first offset that has not been read
 	markers map[marker]bool
 }
@@ -119,9 +120,23 @@ func (r *removals) refresh(ctx context.Context, needs ...kmsg.ACLOperation) erro
 	}
 }
 
-// prepare reads the new markers and verifies that more can be written. It creates the companion topic
-// if it is missing. The caller holds the lock.
+// prepare reads the new markers, and verifies that more can be written and will last. The caller holds
+// the lock.
 func (r *removals) prepare(ctx context.Context) error {
+	if err := r.provideTopic(ctx); err != nil || r.checked == r.topicID {
+		return err
+	}
+	err := r.broker.retry(ctx, func() error {
+		return r.broker.checkKeepsRecords(ctx, r.source, "", r.topic, "redriven and deleted dead letters would reappear")
+	})
+	if err == nil {
+		r.checked = r.topicID
+	}
+	return err
+}
+
+// provideTopic is refresh for a writer. It creates the companion topic if it is missing.
+func (r *removals) provideTopic(ctx context.Context) error {
 	refresh := func() error { return r.refresh(ctx, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) }
 	if err := refresh(); !errors.Is(err, kerr.UnknownTopicOrPartition) {
 		return err
@@ -135,6 +150,8 @@ func (r *removals) prepare(ctx context.Context) error {
 	} else if err != nil && code != kerr.TopicAlreadyExists {
 		return r.broker.connectionError(r.source, err)
 	}
+	r.broker.noteCreation(r.topic, err)
+	defer r.broker.created.Delete(r.topic)
 	return r.broker.retry(ctx, refresh)
 }
 

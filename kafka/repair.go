@@ -117,7 +117,7 @@ func (s *Subscription) recordNotFound(r Repair, reason string) error {
 // loadRecord returns the record to repair as a delivery without a session. If the record is unread, it
 // extends the ledger up to it, as a consumer would.
 func (s *Subscription) loadRecord(ctx context.Context, p *storedPartition, r Repair) (*delivery, error) {
-	if p.commit.At < 0 {
+	if !p.hasPosition() {
 		return nil, s.recordNotFound(r, "the group has no offset for the partition; check the group's name")
 	}
 	if _, waiting := p.findEntry(r.Offset); !waiting && r.Offset < p.ledger.mark {

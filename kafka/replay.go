@@ -42,11 +42,12 @@ type ReplayResult struct {
 const replayBatch = 100
 
 // Replay makes the group handle every record from a time on, as a first attempt. A group that has no
-// offsets for a topic starts at that time. RetryTopic and RedriveTopic are not changed.
+// offsets or checkpoints for a topic starts at that time. The group keeps its position in RetryTopic and
+// RedriveTopic.
 //
 // The group must be stopped or paused, or the error is [ErrGroupActive]. Replay needs the same
-// permissions as a consumer. A failed commit can leave some partitions changed; repeat the call before
-// the group resumes.
+// permissions as a consumer, because it also updates the checkpoints of a [Broker.Jobs] group. A
+// failed commit can leave some partitions changed; repeat the call before the group resumes.
 func (s *Subscription) Replay(ctx context.Context, r Replay) ([]ReplayResult, error) {
 	if err := s.checkReplay(ctx, r); err != nil {
 		return nil, err
@@ -69,7 +70,7 @@ func (s *Subscription) Replay(ctx context.Context, r Replay) ([]ReplayResult, er
 	}
 	started := make(map[string]bool)
 	for _, p := range partitions {
-		started[p.topic] = started[p.topic] || p.commit.At >= 0
+		started[p.topic] = started[p.topic] || p.hasPosition()
 	}
 	results := make([]ReplayResult, len(partitions))
 	for i, p := range partitions {
@@ -105,7 +106,7 @@ func (s *Subscription) checkReplay(ctx context.Context, r Replay) error {
 // replayFrom edits the ledger, so that the records from an offset on are unread.
 func (p *storedPartition) replayFrom(offset int64, skipEarlier bool) ReplayResult {
 	result := ReplayResult{Topic: p.topic, Partition: p.number, Before: p.commit.At}
-	if p.commit.At >= 0 {
+	if p.hasPosition() {
 		result.Repeated = max(0, p.end-offset-p.backlogFrom(offset))
 	}
 	if skipEarlier {

@@ -30,7 +30,11 @@ func (s *Subscription) readStopped(ctx context.Context) ([]*storedPartition, err
 	if len(members) > 0 {
 		return nil, fmt.Errorf("%s: %w, such as %q; stop or pause all of them first", s.Name(), ErrGroupActive, members[0].id)
 	}
-	return s.readPartitions(ctx)
+	partitions, err := s.readPartitions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return partitions, s.attachCheckpoints(ctx, partitions)
 }
 
 // encodeStored returns the commit for the edited ledger of p. It fails unless the whole ledger fits.
@@ -51,6 +55,7 @@ func (s *Subscription) ledgerFull(p *storedPartition) error {
 
 // commitStopped commits edited ledgers, unless a consumer or another operator has committed since they
 // were read. Kafka has no conditional commit, so a change during the last round trip goes unnoticed.
+// It then writes their checkpoints.
 func (s *Subscription) commitStopped(ctx context.Context, partitions ...*storedPartition) error {
 	current, err := s.fetchCommits(ctx)
 	if err != nil {
@@ -72,5 +77,8 @@ func (s *Subscription) commitStopped(ctx context.Context, partitions ...*storedP
 	if errors.Is(err, kerr.UnknownMemberID) || errors.Is(err, kerr.RebalanceInProgress) {
 		return fmt.Errorf("%s: %w: one has just joined; stop or pause it, and try again", s.Name(), ErrGroupActive)
 	}
-	return s.groupError(err)
+	if err != nil {
+		return s.groupError(err)
+	}
+	return s.writeStoppedCheckpoints(ctx, partitions)
 }

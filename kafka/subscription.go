@@ -216,7 +216,8 @@ func (s *Subscription) Check(r settle.Registration) error {
 }
 
 // Open checks the topics and permissions, and joins the group. It implements [settle.Source] and is
-// called by the runtime. It waits up to 5 s for a missing topic, which may just have been created.
+// called by the runtime. It waits up to 5 s for a missing topic, which may just have been created. If
+// CreateTopics has created that topic, the runtime keeps trying until its StartTimeout.
 func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	if err := s.Check(r); err != nil {
 		return nil, err
@@ -247,6 +248,9 @@ func (s *Subscription) open(ctx context.Context, r settle.Registration) (settle.
 	}
 	if err := c.join(ctx); err != nil {
 		return nil, err
+	}
+	for _, use := range append(s.topicUses(r.DeadLetter), s.checkpointUse()) {
+		s.Broker.created.Delete(use.name) // if it is missing from now on, it was deleted
 	}
 	return c, nil
 }
