@@ -149,12 +149,15 @@ type Filter struct {
 	Until time.Time // dead-lettered before this time
 	Type  string    // equal to Message.Type
 	Key   string    // equal to Message.Key
-	ID    string    // equal to Letter.ID or Message.ID
+	// ID equals Letter.ID or Message.ID. [Redrive] and [Delete] fail if it is the row id of one dead letter and
+	// the Message.ID of another. IDs and MessageID each have one meaning.
+	ID, MessageID string
 	// Text occurs in the body, the cause, the type, the key, Message.ID or a header value, ignoring
 	// case. It has no wildcards. Whole bodies are read, whatever Query.Preview says.
 	Text string
 	// Argument is PATH=VALUE, such as Order=10444 or Items[0].SKU=A-7. It selects a body that is JSON and
-	// has the value at the path. Whole bodies are read, as for Text.
+	// has the value at the path. Whole bodies are read, as for Text. If the value is data, call
+	// sqlq.ArgumentEquals. [Redrive] and [Delete] reject a value that the syntax would alter.
 	Argument string
 	// Schedule selects the jobs of the scheduler's entry with this name, ignoring case. StoredSchedule
 	// selects those of the stored schedule with exactly this name. In a table, both require a Headers column.
@@ -189,6 +192,7 @@ func (f *Filter) Match(l *Letter) bool {
 		(f.Type == "" || f.Type == l.Message.Type) &&
 		(f.Key == "" || f.Key == l.Message.Key) &&
 		(f.ID == "" || f.ID == l.ID || f.ID == l.Message.ID) &&
+		(f.MessageID == "" || f.MessageID == l.Message.ID) &&
 		search.OfSchedule(&l.Message, f.Schedule, f.StoredSchedule) &&
 		(f.Text == "" || search.New(f.Text).InMessage(&l.Message, l.Cause)) &&
 		(f.Argument == "" || search.HasArgument(l.Message.Body, f.Argument)) &&
@@ -200,7 +204,7 @@ func (f *Filter) readsBody() bool { return f.Text != "" || f.Argument != "" }
 
 // check returns an error if a field is too long, or Argument is invalid.
 func (f *Filter) check(q Queue) error {
-	if err := search.CheckLength(f.Cause, f.From, f.Type, f.Key, f.ID, f.Text, f.Argument, f.Schedule, f.StoredSchedule); err != nil {
+	if err := search.CheckLength(f.Cause, f.From, f.Type, f.Key, f.ID, f.MessageID, f.Text, f.Argument, f.Schedule, f.StoredSchedule); err != nil {
 		return fmt.Errorf("%s: %w", q.Name(), err)
 	}
 	if _, err := search.ParseArgument(f.Argument); err != nil {

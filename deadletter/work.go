@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/settlemq/settle/internal/search"
 )
 
 // ErrNotFound reports that no dead letter has the requested ID. It may have been redriven or deleted.
@@ -171,6 +173,9 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 	default:
 		query.Preview = o.Preview
 	}
+	if err := checkChange(ctx, q, query); err != nil {
+		return r, err
+	}
 	query.Done = func(l *Letter, err error) {
 		if err == nil {
 			r.Done++
@@ -199,6 +204,26 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 		return action
 	})
 	return r, err
+}
+
+// checkChange rejects a filter that may select other dead letters than the caller means. Only a row number
+// can equal an unrelated Message.ID, so no other ID makes it read the queue.
+func checkChange(ctx context.Context, q Queue, query Query) error {
+	if err := search.CheckVerbatim(query.Argument); err != nil {
+		return fmt.Errorf("%s: invalid Filter.Argument: %w", q.Name(), err)
+	}
+	if query.IDs != nil || !search.IsRowNumber(query.ID) {
+		return nil
+	}
+	var selected []string
+	err := q.Walk(ctx, Query{Filter: query.Filter, Preview: query.Preview}, func(l *Letter) Action {
+		selected = append(selected, l.ID)
+		return ActionKeep
+	})
+	if err == nil && search.IsAmbiguous(query.ID, selected) {
+		return fmt.Errorf("%s: nothing was changed: %q is the ID of one dead letter and the message ID of another; select by the listed ID or by the message ID", q.Name(), query.ID)
+	}
+	return err
 }
 
 // predict returns the result of an action, as far as a dry run can know it.

@@ -140,8 +140,9 @@ type JobFilter struct {
 	Type string
 	// Key equals Message.Key or the unique key.
 	Key string
-	// ID equals the row id or Message.ID.
-	ID string
+	// ID equals the row id or Message.ID. SelectJobs and DeleteJobs fail if it is the row id of one job and
+	// the Message.ID of another. RowID and MessageID each have one meaning. Set at most one of the three.
+	ID, RowID, MessageID string
 	// Text occurs in the body, the last error, the type, the key, Message.ID or a header value,
 	// ignoring case.
 	Text string
@@ -156,7 +157,8 @@ type JobFilter struct {
 	CauseID string
 	// Argument is PATH=VALUE, such as Order=10444 or Items[0].SKU=A-7. It selects the jobs whose body is
 	// JSON that has the value at the path. The value is compared with a string, a number, true, false or
-	// null. Names and values are case-sensitive.
+	// null. Names and values are case-sensitive. If the value is data, call [ArgumentEquals]. SelectJobs and
+	// DeleteJobs reject a value that the syntax would alter, such as one with outer spaces or quotes.
 	Argument string
 	// Schedule selects the jobs of the scheduler's entry with this name, ignoring case. StoredSchedule
 	// selects those of the stored schedule with exactly this name. Both require a Headers column.
@@ -248,6 +250,9 @@ type JobResult struct {
 	Failed  int // rejected by the database, or expired
 	// Errors holds the reasons for the first 100 skipped jobs and the first 100 failed jobs.
 	Errors []JobError
+	// OpenBatches has the IDs of the open batches of which a child has lost a completion job to a deletion.
+	// If that job was meant to close the batch, close or cancel it yourself.
+	OpenBatches []string
 }
 
 // JobError is the reason why one job was not changed.

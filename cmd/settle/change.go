@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/settlemq/settle/internal/action"
@@ -32,6 +33,9 @@ func (s *shell) carryOut(ctx context.Context, sel selection, c change, subject s
 	}
 	plan, err := sel.Plan(ctx, c.Change, review)
 	end()
+	if _, ok := errors.AsType[*action.AmbiguousIDError](err); ok {
+		return r, usageErrorf("%w: pass the listed ID as an argument after its queue", err)
+	}
 	if err != nil {
 		return r, err
 	}

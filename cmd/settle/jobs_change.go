@@ -63,11 +63,17 @@ func (s *shell) changeJobs(ctx context.Context, sel selection, c change) error {
 	if err := cmp.Or(sel.checkEmpty(), sel.checkBreadth(), s.checkStates(sel.States, c.Kind)); err != nil {
 		return err
 	}
+	namesDead := sel.DeadLetter != ""
 	q, err := s.openForChange(ctx, &sel, name)
 	if err != nil {
 		return err
 	}
 	defer q.close()
+	if c.Kind == action.Erase && !namesDead {
+		if sel.OtherDead, err = q.otherDeadLetters(ctx); err != nil {
+			return err
+		}
+	}
 	if sel.outbox != "" {
 		q.outbox(sel.outbox) // the database handle now knows it
 	}
@@ -89,9 +95,6 @@ func (s *shell) openForChange(ctx context.Context, sel *selection, name string) 
 		if err == nil {
 			sel.Queue = q.Browser
 			sel.Groups = q.groups
-			if sel.DeadLetter == "" {
-				sel.RecordedDead = q.groups.DeadLettersOf(name)
-			}
 			sel.DeadLetter = q.deadLetter
 		}
 		return q, err
@@ -154,8 +157,15 @@ func (s *shell) reportJobs(c change, r action.Result, named bool) error {
 			found = true
 		}
 	}
-	if err := s.printResult(c, r, "job", map[string]any{"skipped": r.Skipped}); err != nil {
+	fields := map[string]any{"skipped": r.Skipped}
+	if len(r.OpenBatches) > 0 {
+		fields["open_batches"] = r.OpenBatches
+	}
+	if err := s.printResult(c, r, "job", fields); err != nil {
 		return err
+	}
+	for _, id := range r.OpenBatches {
+		s.note("batch %s is still open, and a deleted completion job may have been meant to close it; see settle batches close", id)
 	}
 	for _, e := range r.Refusals {
 		if !s.json && (skipFails || !e.Skipped) {

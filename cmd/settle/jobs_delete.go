@@ -2,11 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/tableprefix"
 )
 
 // jobsDelete is `settle jobs delete`.
@@ -24,4 +27,20 @@ func (s *shell) jobsDelete(ctx context.Context, cmd *cli.Command) error {
 	}
 	sel.outbox = cmd.String("outbox")
 	return s.changeJobs(ctx, sel, change{action.Change{Kind: action.Erase}, "permanently delete %s", "deleted", jobs})
+}
+
+// otherDeadLetters returns where the queue is recorded to dead-letter, and the dead-letter table that has the
+// usual name.
+func (q *jobQueue) otherDeadLetters(ctx context.Context) ([]string, error) {
+	names := []string{q.groups.DeadLettersOf(q.name)}
+	b, err := q.browser(ctx)
+	paired, ok := b.(withDeadTable)
+	if !ok {
+		return names, err
+	}
+	_, err = paired.dead.Queues(ctx)
+	if errors.As(err, new(*settle.ConfigError)) { // the table has other columns, so the name is a coincidence
+		return names, nil
+	}
+	return append(names, tableprefix.DeadLetter+paired.dead.Table().Name), err
 }

@@ -84,12 +84,18 @@ func TestJobsDelete_ErasesTheRecordOfAnOutbox(t *testing.T) {
 	assert.Zero(t, s.countRows("outbox_relay"))
 }
 
-func TestJobsDelete_SkipsAGroupThatAnotherQueueShares(t *testing.T) {
+func TestJobsDelete_SparesOtherQueuesInASharedGroup(t *testing.T) {
 	t.Parallel()
 	for _, group := range []string{"orders.dead", "failed"} {
 		s := newSite(t, kindSQLite)
 		s.deadLetterInto(group, 1, "orders", "refunds")
-		for _, flags := range []string{"orders", "refunds", "-state dead orders", "-dead " + group + " orders", "-queue orders"} {
+		selections := []string{"orders", "refunds", "-state dead orders", "-dead " + group + " orders", "-queue orders"}
+		for _, flags := range selections {
+			assert.Equal(t, "dry run: 1 job would be deleted\n", s.run("jobs delete -dry-run -text fail "+flags).out, flags)
+		}
+
+		sqltest.Exec(t, s.orders.Database(), "UPDATE jobs SET headers = NULL") // as older releases have dead-lettered
+		for _, flags := range selections {
 			skipped := s.run("jobs delete -yes -text fail " + flags)
 			assert.Equal(t, exitPartial, skipped.code, flags)
 			assert.Contains(t, skipped.errs, `skipped: the queues ["orders" "refunds"] share it`, flags)

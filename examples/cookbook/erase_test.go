@@ -31,7 +31,8 @@ func eraseCustomer(ctx context.Context, db *sql.DB, a *app.App[*sqlite.Queue], s
 			return err
 		}
 	}
-	if _, err := a.DeleteJobsIn(ctx, sqlite.Tx(tx), sqlq.JobFilter{Argument: "Customer=" + customer}); err != nil {
+	filter := sqlq.JobFilter{Argument: sqlq.ArgumentEquals("Customer", customer)}
+	if _, err := a.DeleteJobsIn(ctx, sqlite.Tx(tx), filter); err != nil {
 		return err
 	}
 	if _, err := tx.ExecContext(ctx, "DELETE FROM customers WHERE id = ?", customer); err != nil {
@@ -45,7 +46,7 @@ func TestCustomer_IsErasedInOneTransaction(t *testing.T) {
 	db, err := sqlite.Open(t.TempDir()+"/app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	_, err = db.SQL().ExecContext(ctx, "CREATE TABLE customers (id TEXT); INSERT INTO customers VALUES ('ann'), ('bob')")
+	_, err = db.SQL().ExecContext(ctx, "CREATE TABLE customers (id TEXT); INSERT INTO customers VALUES ('ann'), ('ann ')")
 	require.NoError(t, err)
 
 	type Digest struct{ Customer string }
@@ -57,7 +58,7 @@ func TestCustomer_IsErasedInOneTransaction(t *testing.T) {
 	require.NoError(t, a.Migrate(ctx, store.Migrations()))
 	go a.Run(ctx)
 	defer a.Runtime.Shutdown(ctx)
-	for _, customer := range []string{"ann", "bob"} {
+	for _, customer := range []string{"ann", "ann "} {
 		args := Digest{customer}
 		require.NoError(t, store.Put(ctx, schedule.Stored{Name: customer + "/digest", When: schedule.Every(24 * time.Hour), Job: digest.Template(args)}))
 		_, err = digest.Enqueue(ctx, a.EnqueueOnly("reminders"), args, job.Delay(time.Hour))
@@ -68,9 +69,9 @@ func TestCustomer_IsErasedInOneTransaction(t *testing.T) {
 		require.NoError(t, err)
 	}
 
-	require.NoError(t, eraseCustomer(ctx, db.SQL(), a, store, "ann"))
+	require.NoError(t, eraseCustomer(ctx, db.SQL(), a, store, "ann "))
 
-	for table, want := range map[string]int{"customers": 1, "jobs": 2} {
+	for table, want := range map[string]int{"customers": 1, "jobs": 2, `jobs WHERE CAST(payload AS TEXT) LIKE '%"ann"%'`: 2} {
 		var rows int
 		require.NoError(t, db.SQL().QueryRowContext(ctx, "SELECT count(*) FROM "+table).Scan(&rows))
 		require.Equal(t, want, rows, table)

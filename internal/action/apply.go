@@ -37,6 +37,8 @@ type Result struct {
 	Missing int // dead letters that were counted or named, but are gone
 
 	Refusals []Refusal // the reasons for the first of Skipped and Failed
+
+	OpenBatches []string // as in [sqlq.JobResult]
 }
 
 // Refusal is the reason why one job or dead letter is not changed.
@@ -51,6 +53,7 @@ func (r Result) plus(step Result) Result {
 	r.Failed += step.Failed
 	r.Expired += step.Expired
 	r.Missing += step.Missing
+	r.OpenBatches = slices.Concat(r.OpenBatches, step.OpenBatches)
 	if len(r.Refusals) < maxRefusals && len(step.Refusals) > 0 {
 		r.Refusals = slices.Concat(r.Refusals, step.Refusals)
 	}
@@ -73,6 +76,10 @@ func (p *Plan) Apply(ctx context.Context, progress func(Result)) (Result, error)
 			progress(sum.plus(step))
 		}
 	}
+	if p.erase != nil {
+		step, err := p.applyErasure(ctx, report)
+		return sum.plus(step), err
+	}
 	s := p.selection
 	if s.DeadLetters != nil {
 		step, err := p.changeLetters(ctx, s.DeadLetters, p.letterFilter(), max(sum.Total, len(s.IDs)), report)
@@ -81,7 +88,7 @@ func (p *Plan) Apply(ctx context.Context, progress func(Result)) (Result, error)
 	for _, part := range p.parts {
 		size := max(len(part.IDs), 1)
 		change := p.changeJobs
-		if s.isDead() && p.change.Kind != Erase {
+		if s.isDead() {
 			size = maxIDs // a filter of dead letters is slow with more
 			change = p.changeDeadRows
 		}
@@ -106,21 +113,18 @@ func (p *Plan) changeJobs(ctx context.Context, part part, report func(Result)) (
 		return Result{Done: len(part.IDs)}, nil
 	}
 	queue := p.selection.Queue
-	deadLetter := p.selection.DeadLetter
 	if t := p.selection.Table; t != nil {
 		queue = t.queue(part.Group)
-		if part.stay == sqlq.JobDead { // otherwise the group's waiting jobs would pass for dead letters
-			deadLetter = part.Group
-		}
-	}
-	convert := func(r sqlq.JobResult) Result {
-		return Result{Done: r.Done, Skipped: r.Skipped, Failed: r.Failed, Refusals: r.Errors}
 	}
 	r, err := queue.ChangeJobs(ctx, part.IDs, sqlq.JobChange{
-		Action: p.change.Kind.JobAction(), Priority: p.change.Priority, IfState: part.stay, DeadLetter: deadLetter, Once: p.Bounds.ID,
-		Progress: func(r sqlq.JobResult) { report(convert(r)) },
+		Action: p.change.Kind.JobAction(), Priority: p.change.Priority, IfState: part.stay, DeadLetter: p.selection.DeadLetter, Once: p.Bounds.ID,
+		Progress: func(r sqlq.JobResult) { report(resultOf(r)) },
 	})
-	return convert(r), err
+	return resultOf(r), err
+}
+
+func resultOf(r sqlq.JobResult) Result {
+	return Result{Done: r.Done, Skipped: r.Skipped, Failed: r.Failed, Refusals: r.Errors, OpenBatches: r.OpenBatches}
 }
 
 // changeDeadRows changes dead letters of a Table. It spares one that was redriven and has failed again.

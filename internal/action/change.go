@@ -76,8 +76,6 @@ func (s Selection) scans(k Kind) (all []scan) {
 			}
 		}
 		return all
-	case len(states) == 0 && k == Erase: // in the order in which a job passes through them
-		return []scan{{sqlq.JobRunning, sqlq.JobRunning}, {state: sqlq.JobUnfinished}, {state: sqlq.JobCompleted}}
 	case len(states) == 0:
 		states = []sqlq.JobState{sqlq.JobWaiting}
 	}

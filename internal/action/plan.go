@@ -6,11 +6,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -54,8 +57,10 @@ type Plan struct {
 	review    *Review
 	parts     []part               // the rows of a Queue or Table
 	counted   map[string]time.Time // when each of DeadLetters failed, by ID; nil without a Review
-	tables    []*Plan              // the plans for Table.DeadTables, or for the dead letters of an Erase
-	applied   atomic.Bool
+	tables    []*Plan              // the plans for Table.DeadTables
+	// erase deletes the jobs of an Erase by a filter. It is nil for other plans.
+	erase   func(context.Context, func(sqlq.JobResult)) (sqlq.JobResult, error)
+	applied atomic.Bool
 }
 
 // part is the selected rows of one group.
@@ -89,8 +94,10 @@ func (s Selection) Plan(ctx context.Context, c Change, review *Review) (*Plan, e
 	if s.Within != nil {
 		p.Bounds.ID = s.Within.ID
 	}
-	var err error
+	err := search.CheckVerbatim(s.Argument)
 	switch {
+	case err != nil:
+		err = fmt.Errorf("nothing was changed: %w", err)
 	case c.Kind == Erase && s.DeadLetters == nil:
 		err = p.findErased(ctx)
 	case s.isDead() && c.Kind != Redrive && c.Kind != Delete, !s.isDead() && c.Kind == Redrive:
@@ -104,10 +111,42 @@ func (s Selection) Plan(ctx context.Context, c Change, review *Review) (*Plan, e
 	default:
 		p.Count = len(p.selection.IDs)
 	}
+	if err == nil {
+		err = p.checkID()
+	}
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "ID" { // the table has noticed it first
+		err = &AmbiguousIDError{s.ID}
+	}
 	if err != nil {
 		return nil, err
 	}
 	return p, nil
+}
+
+// AmbiguousIDError reports that the ID of a selection has two meanings, which select different rows.
+type AmbiguousIDError struct{ ID string }
+
+func (e *AmbiguousIDError) Error() string {
+	return fmt.Sprintf("nothing was changed: %q is the listed ID of one job, and also identifies another; select the one that you mean", e.ID)
+}
+
+// checkID returns an [AmbiguousIDError] for the rows of the plan, unless the user has picked them.
+func (p *Plan) checkID() error {
+	s := p.selection
+	if s.ID == "" || len(s.IDs) > 0 {
+		return nil
+	}
+	var selected []string
+	for _, own := range append([]*Plan{p}, p.tables...) {
+		selected = slices.AppendSeq(selected, maps.Keys(own.counted))
+		for _, part := range own.parts {
+			selected = append(selected, part.IDs...)
+		}
+	}
+	if search.IsAmbiguous(s.ID, selected) {
+		return &AmbiguousIDError{s.ID}
+	}
+	return nil
 }
 
 func (p *Plan) isPortable() bool { return p.review != nil && p.review.Portable }

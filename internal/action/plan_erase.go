@@ -1,91 +1,94 @@
 package action
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"slices"
-	"strconv"
-	"strings"
 
-	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file plans the deletion of jobs in several states. Dead letters get plans of their own, because a
-// separate table numbers its rows again.
+// This file plans the deletion of jobs by a filter. The table selects them, as it does for DeleteJobs.
 
-// findErased finds the rows of an Erase. Without States, it covers every state.
+// Eraser is a [Reader] that deletes jobs. Its table needs no Group column.
+type Eraser interface {
+	// PlanErasure selects the jobs of its own queue, or of many queues if table is not nil. It changes nothing.
+	PlanErasure(ctx context.Context, f sqlq.JobFilter, table *Groups, scope ErasureScope) (ErasurePlan, error)
+}
+
+// ErasureScope is what a tool can say about a deletion in addition to its filter. Every field is optional.
+type ErasureScope struct {
+	// States replaces the State of the filter.
+	States []ErasedState
+	// Queues has patterns that select among many queues.
+	Queues []string
+	// DeadLetters has dead-letter groups and tables to cover, in addition to that of the filter.
+	DeadLetters []string
+	// Known is what is recorded about the table of a single queue.
+	Known Groups
+	// IsTyped reports that a person has given the ID, who may mean a row of a dead-letter table.
+	IsTyped bool
+}
+
+// ErasedState is a state in which a deletion looks for jobs, and the one in which they must still be.
+type ErasedState struct{ Find, Stay sqlq.JobState }
+
+// ErasurePlan is the jobs that an [Eraser] has selected.
+type ErasurePlan struct {
+	Jobs    []Failure // a completion job that a batch stores has no ID
+	Running []string  // the IDs of the matches that Jobs omits
+	Skipped []Skip
+	// Apply deletes Jobs. progress may be nil.
+	Apply func(ctx context.Context, progress func(sqlq.JobResult)) (sqlq.JobResult, error)
+}
+
+// findErased finds the jobs of an Erase. Without States, it covers every state.
 func (p *Plan) findErased(ctx context.Context) error {
 	s := p.selection
 	if len(s.IDs) > 0 && s.Queue != nil {
 		return p.findRows(ctx)
 	}
-	p.selection.States = slices.DeleteFunc(slices.Clone(s.States), func(state sqlq.JobState) bool { return state == sqlq.JobDead })
-	if len(s.States) == 0 || len(p.selection.States) > 0 {
-		if err := p.findRows(ctx); err != nil {
-			return err
+	scope := ErasureScope{DeadLetters: s.OtherDead, Known: s.Groups, IsTyped: true}
+	if len(s.States) > 0 {
+		for _, c := range s.scans(Erase) {
+			scope.States = append(scope.States, ErasedState{c.state, c.stay})
 		}
 	}
-	for _, dead := range s.deadSelections() { // last, because jobs move there
-		own := &Plan{selection: dead, change: p.change, review: p.review, Causes: p.Causes}
-		if err := own.findRows(ctx); err != nil {
-			return err
-		}
-		if len(s.States) == 0 && own.hasRenumberedRow() {
-			return fmt.Errorf("nothing was changed: row %s of %s may be another job, because that table has its own IDs; select a state", s.ID, dead.DeadLetter)
-		}
-		if owners := s.Groups.Owners[dead.DeadLetter]; len(owners) > 1 && own.Count > 0 {
-			p.Skipped = append(p.Skipped, Skip{Group: dead.DeadLetter, Reason: sharedBy(owners)})
-			continue
-		}
-		p.Causes = own.Causes
-		p.Count += own.Count
-		p.tables = append(p.tables, own)
-		if dead.Table == nil && s.Table != nil {
-			own.Queues = []Share{{dead.Queue.Table().GroupValue, own.Count}}
-		}
-		for _, share := range own.Queues {
-			p.Queues = addShare(p.Queues, share.Queue, share.Count)
-		}
-		for _, skip := range own.Skipped {
-			if !slices.ContainsFunc(p.Skipped, func(known Skip) bool { return known.Group == skip.Group }) {
-				p.Skipped = append(p.Skipped, skip)
-			}
+	queue := s.Queue
+	var table *Groups
+	if t := s.Table; t != nil {
+		queue = t.Jobs
+		table = new(t.Groups)
+		scope.Queues = t.Queues
+	}
+	source, ok := queue.(Source)
+	if !ok || len(s.IDs) > 0 || s.Within != nil {
+		return fmt.Errorf("the action %q does not apply to this selection: %w", Erase, errors.ErrUnsupported)
+	}
+	plan, err := source.TableJobs().(Eraser).PlanErasure(ctx, s.JobFilter, table, scope)
+	if err != nil {
+		return err
+	}
+	p.erase = plan.Apply
+	p.Count = len(plan.Jobs)
+	p.Skipped = plan.Skipped
+	for _, id := range plan.Running {
+		p.LeftOut = append(p.LeftOut, Refusal{ID: id, Skipped: true, Err: stateError(sqlq.JobRunning)})
+	}
+	for _, job := range plan.Jobs {
+		p.Causes.Add(job)
+		if s.Table != nil {
+			p.Queues = addShare(p.Queues, job.Queue, 1)
 		}
 	}
 	return nil
 }
 
-// hasRenumberedRow reports whether the ID filter has matched the number of a row in a separate dead-letter table.
-func (p *Plan) hasRenumberedRow() bool {
-	s := p.selection
-	_, err := strconv.ParseUint(s.ID, 10, 64)
-	isTable := s.Queue != nil && (strings.HasPrefix(s.DeadLetter, tableprefix.DeadLetter) || s.Queue.Table().Group == "")
-	return err == nil && isTable && slices.ContainsFunc(p.parts, func(one part) bool { return slices.Contains(one.IDs, s.ID) })
-}
-
-// deadSelections returns the dead letters that an Erase covers, with one selection for each table.
-func (s Selection) deadSelections() []Selection {
-	hasAnyState := len(s.States) == 0
-	if !hasAnyState && !slices.Contains(s.States, sqlq.JobDead) || hasAnyState && s.Table == nil && s.DeadLetter == "" {
-		return nil
+// applyErasure deletes the jobs that findErased has found by a filter.
+func (p *Plan) applyErasure(ctx context.Context, report func(Result)) (Result, error) {
+	if p.change.DryRun {
+		return Result{Done: p.Count}, nil
 	}
-	s.States = []sqlq.JobState{sqlq.JobDead}
-	all := []Selection{s}
-	if s.RecordedDead != "" && s.RecordedDead != s.DeadLetter {
-		s.DeadLetter = s.RecordedDead
-		all = append(all, s)
-	}
-	if t := s.Table; t != nil {
-		for _, q := range t.DeadTables {
-			if t.filter().SelectsDeadLettersOf(cmp.Or(q.Name, t.Jobs.Table().Name)) {
-				s.Table = nil
-				s.Queue = t.queue(q.Name)
-				s.DeadLetter = q.DeadLetter
-				all = append(all, s)
-			}
-		}
-	}
-	return all
+	r, err := p.erase(ctx, func(r sqlq.JobResult) { report(resultOf(r)) })
+	return resultOf(r), err
 }

@@ -73,13 +73,13 @@ func (f Filter) scopeOfDeadLetters(group string) Scope {
 	case !f.Changes, f.Names(group), isDefault && len(owners) == 0 && f.Names(queue):
 		return Scope{Covered: dead}
 	case slices.ContainsFunc(owners, func(owner string) bool { return !f.SelectsDeadLettersOf(owner) }):
-		return Scope{Skipped: AllRows, Reason: sharedBy(owners)}
+		return Scope{Skipped: AllRows, Reason: SharedBy(owners)}
 	}
 	return Scope{dead &^ doubted, doubted, why}
 }
 
-// sharedBy is the reason to skip a dead-letter group that has the dead letters of unselected queues.
-func sharedBy(owners []string) string { return fmt.Sprintf("the queues %q share it", owners) }
+// SharedBy is the reason to skip a dead-letter group that has the dead letters of unselected queues.
+func SharedBy(owners []string) string { return fmt.Sprintf("the queues %q share it", owners) }
 
 // doubt returns the rows of a group of which no stored fact says what they are, and the reason.
 func (g Groups) doubt(group string) (Rows, string) {

@@ -26,10 +26,10 @@ type Selection struct {
 	DeadLetters deadletter.Queue // the messages of one dead-letter queue
 	Table       *Table           // the jobs of many queues, or their dead letters if States is only JobDead
 
-	// Groups is what is recorded about the table of Queue. An Erase skips a dead-letter group that it shows to be shared.
+	// Groups is what is recorded about the table of Queue. An Erase skips a dead letter whose queue it leaves in doubt.
 	Groups Groups
-	// RecordedDead is the group that Queue dead-letters into. An Erase covers it in addition to DeadLetter.
-	RecordedDead string
+	// OtherDead has dead-letter groups and tables that an Erase covers in addition to DeadLetter.
+	OtherDead []string
 
 	// JobFilter also applies to dead letters. States replaces its State.
 	sqlq.JobFilter
@@ -105,7 +105,7 @@ func unseen(seen map[string]bool, ids []string) (fresh []string) {
 // LetterFilter returns the selection as a filter of one dead-letter queue.
 func (s Selection) LetterFilter() deadletter.Filter {
 	f := deadletter.Filter{
-		From: s.From, Since: s.Since, Until: s.Until, Type: s.Type, Key: s.Key, ID: s.ID, Text: s.Text, Argument: s.Argument,
+		From: s.From, Since: s.Since, Until: s.Until, Type: s.Type, Key: s.Key, ID: s.ID, MessageID: s.MessageID, Text: s.Text, Argument: s.Argument,
 		Schedule: s.Schedule, StoredSchedule: s.StoredSchedule,
 		Cause: reason.Part(s.Cause), AllowLoss: s.AllowLoss, AllowExpired: s.CauseID != "",
 	}

@@ -99,8 +99,12 @@ func Suggest(text string, paths []string) (all []string) {
 	if err != nil {
 		return nil
 	}
+	equals := "="
+	if a.isLiteral {
+		equals = ":="
+	}
 	for _, path := range paths {
-		all = append(all, path+"="+a.value)
+		all = append(all, path+equals+a.value)
 	}
 	slices.SortStableFunc(all, func(a, b string) int { return len(a) - len(b) })
 	return all

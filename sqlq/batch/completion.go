@@ -6,14 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file defines the stored form of completion jobs.
+// This file stores completion jobs, and chooses those to enqueue.
 
 // The triggers of completion jobs, as they are stored.
 const (
@@ -23,22 +22,7 @@ const (
 	onUnknown = "unknown"
 )
 
-// completion is a completion job as its batch stores it.
-type completion struct {
-	Trigger  string        `json:"on"`
-	To       string        `json:"to,omitempty"`
-	Key      string        `json:"key,omitempty"`
-	Headers  string        `json:"headers"` // as in a job's row, so including the type
-	Body     []byte        `json:"body"`
-	Delay    time.Duration `json:"delay,omitempty"`
-	Expires  time.Duration `json:"expires,omitempty"`
-	Priority int           `json:"priority,omitempty"`
-
-	// The rest is set only if middleware has read the creator's context. Older releases ignore it.
-	Carried   []string    `json:"carried,omitempty"`   // the names of the headers that it has set
-	Rewritten bool        `json:"rewritten,omitempty"` // it has changed more than headers
-	Prepared  *completion `json:"prepared,omitempty"`  // the job after all of the creator's middleware
-}
+type completion = schema.Completion
 
 func (s *store) newCompletion(trigger string, m settle.Message) (completion, error) {
 	m.To = cmp.Or(m.To, s.layout.GroupValue) // the service may belong to another queue
@@ -71,10 +55,12 @@ func completionsFor(stored string, state State) ([]completion, error) {
 	if err := json.Unmarshal([]byte(stored), &all); err != nil {
 		return nil, err
 	}
+	// Deleting the job for an unknown state must not make the job for failures run instead.
+	erased := completion{Trigger: onUnknown}.Erased().Trigger
 	trigger := onFailure
 	if state == Succeeded {
 		trigger = onSuccess
-	} else if state == Unknown && slices.ContainsFunc(all, func(c completion) bool { return c.Trigger == onUnknown }) {
+	} else if state == Unknown && slices.ContainsFunc(all, func(c completion) bool { return c.Trigger == onUnknown || c.Trigger == erased }) {
 		trigger = onUnknown
 	}
 	return slices.DeleteFunc(all, func(c completion) bool { return c.Trigger != onFinish && c.Trigger != trigger }), nil
@@ -97,11 +83,10 @@ func messagesOf(jobs []completion, st *Status) ([]settle.Message, error) {
 	status, _ := json.Marshal(st)
 	msgs := make([]settle.Message, len(jobs))
 	for i, c := range jobs {
-		headers, err := schema.DecodeHeaders([]byte(cmp.Or(c.Headers, "{}")))
-		if err != nil {
+		var err error
+		if msgs[i], err = c.Message(); err != nil {
 			return nil, fmt.Errorf("reading its completion jobs: %w", err)
 		}
-		msgs[i] = settle.Message{To: c.To, Key: c.Key, Headers: headers, Body: c.Body, Delay: c.Delay, Expires: c.Expires, Priority: c.Priority}
 		setHeader(&msgs[i], header, string(status))
 		schema.Unpack(&msgs[i])
 	}

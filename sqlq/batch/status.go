@@ -53,7 +53,7 @@ type Status struct {
 }
 
 // header stores the Status in a completion job, as JSON.
-const header = "x-settle-batch"
+const header = schema.BatchStatusHeader
 
 // Finished returns the final status of the batch whose completion job d is, or false if d is
 // another job. It does no I/O, and also works after the batch has been purged.

@@ -21,6 +21,8 @@ import (
 //
 // The unique key of a deleted job is free, but a key that is held for a period stays held; see
 // [Queue.ReleaseUnique]. A member of a batch keeps its count, and counts as cancelled if it was waiting.
+// The completion jobs of an unfinished batch count as [sqlq.JobWaiting], unless f.AsOf is set; see also
+// [sqlq.JobResult].OpenBatches.
 // If an outbox resends a job, its record is marked and emptied.
 func (q *Queue) DeleteJobs(ctx context.Context, f sqlq.JobFilter) (sqlq.JobResult, error) {
 	return q.admin.DeleteJobs(ctx, admin.Deletion{Filter: f})

@@ -170,6 +170,7 @@ func browseFilters(t *testing.T, db *engine.Database, table sqlq.Table) {
 		{Type: "a.b"}: {0}, {Type: "a<b"}: {1}, {Type: "a_b"}: nil, {Type: "a"}: nil, {Type: "\x00\xff"}: nil,
 		{Key: "tenant-1"}: {0}, {Key: "once"}: {1}, {Key: "tenant-%"}: nil,
 		{ID: "first"}: {0}, {ID: ids[1]}: {1}, {ID: ids[0]}: {0, 4}, {ID: ids[1], Type: "a.b"}: nil, {ID: "' OR 1=1 --"}: nil,
+		{RowID: ids[0]}: {0}, {MessageID: ids[0]}: {4}, {RowID: "first"}: nil, {MessageID: "first"}: {0}, {MessageID: ids[1]}: nil,
 		{Text: "%"}: {0}, {Text: "_"}: nil, {Text: "'"}: {0}, {Text: "a&b äö"}: {1}, {Text: "\x00"}: {2}, {Text: "\xff"}: {2}, {Text: "\xfe"}: nil,
 		{Text: "XYZ"}: {2}, {Text: "needle"}: {3}, {Text: "x-settle"}: nil, {Text: "a.b", Key: "tenant-1"}: {0},
 	} {
@@ -187,6 +188,10 @@ func browseFilters(t *testing.T, db *engine.Database, table sqlq.Table) {
 		assert.Equal(t, wanted, listed, "%+v", f)
 		assert.Empty(t, page.Next, "%+v", f)
 		selected, err := q.SelectJobs(t.Context(), f)
+		if f.ID == ids[0] {
+			assert.ErrorContains(t, err, "set RowID or MessageID")
+			continue
+		}
 		require.NoError(t, err)
 		assert.ElementsMatch(t, wanted, selected, "%+v", f)
 	}

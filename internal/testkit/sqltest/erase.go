@@ -27,6 +27,8 @@ func Erase(t *testing.T, db *engine.Database, locks ...sqlq.Form) {
 		"shared":     eraseFromSharedGroup,
 		"by_id":      eraseByID,
 		"rejected":   eraseRejectedRow,
+		"literal":    eraseByLiteralValue,
+		"ambiguous":  eraseByAmbiguousID,
 		"many":       eraseMany,
 		"locks": func(t *testing.T, db *engine.Database, table sqlq.Table) {
 			for i, form := range locks {

@@ -45,6 +45,8 @@ type erasure struct {
 	oneQueue bool
 	// byFilter reports that a job which is gone, or has left IfState, is not counted.
 	byFilter bool
+	// parents has the parents of the batches whose completion jobs were deleted.
+	parents map[string]bool
 }
 
 // erasedRow is a locked row.
@@ -133,7 +135,7 @@ func (e *erasure) eraseAll(ctx context.Context, ids []any) error {
 	for _, id := range ids {
 		e.record(schema.IDText(id), errLocked)
 	}
-	return nil
+	return e.nameOpenParents(ctx)
 }
 
 // erase deletes rows in one transaction, and counts their outcomes except for the locked ones, which it
@@ -222,6 +224,7 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 			fallthrough
 		default:
 			doomed = append(doomed, row.ID)
+			e.noteParent(parentOf(row))
 		}
 	}
 	if err := e.keepCounts(ctx, tx, members); err != nil {

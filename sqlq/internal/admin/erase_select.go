@@ -5,18 +5,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
 
 	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file deletes the jobs that match a filter. Without a state, it finds them by walking the primary key,
-// in which no job moves when it is retried, completed or dead-lettered.
+// This file selects the jobs of a deletion, for Go code and for the command. A job passes through up to three
+// places: the completion jobs that its batch stores, the job table, and a dead-letter table. They are searched
+// in that order, so a job that moves is not missed. Without a state, a search walks the primary key, in which
+// no job moves when it is retried, completed or dead-lettered.
 
 // Deletion is one call that deletes jobs by a filter.
 type Deletion struct {
@@ -26,113 +30,266 @@ type Deletion struct {
 	// Table, if not nil, extends the call to all queues of the table. It is what is known of their groups.
 	// The keys of its Owners include the dead-letter tables.
 	Table *action.Groups
+	// ErasureScope has what the command can say in addition.
+	action.ErasureScope
+}
+
+// selection is the jobs of a Deletion.
+type selection struct {
+	Deletion
+	q           *Queue
+	deadGroups  []string
+	deadTables  []string
+	completions *completions // nil if the table has no batches
+	parts       []*selectedRows
+	skipped     []action.Skip
+}
+
+// selectedRows is the rows that one search of a selection has found.
+type selectedRows struct {
+	*erasure
+	find func(context.Context) ([]any, error)
+	ids  []any
 }
 
 // DeleteJobs deletes the jobs that match a filter.
-func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sum sqlq.JobResult, err error) {
-	f := d.Filter
-	if (f == sqlq.JobFilter{DeadLetter: f.DeadLetter, AsOf: f.AsOf, Text: f.Text}) && strings.TrimSpace(f.Text) == "" {
-		return sum, schema.ConfigError(q.name, "JobFilter", "it is empty, so it would delete every job", "set a field such as Key, Argument or State")
+func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sqlq.JobResult, error) {
+	s, err := q.selectErased(ctx, d)
+	if err != nil {
+		return sqlq.JobResult{}, err
 	}
-	if f.State != "" || f.Failed {
-		if err := q.checkState(sqlq.JobFilter{State: f.State, Failed: f.Failed, DeadLetter: "any"}); err != nil {
-			return sum, err
-		}
-	}
-	if q, err = q.forChange(ctx, d.Tx); err != nil {
-		return sum, err
-	}
-	deadGroups, deadTables := q.deadLettersOf(d)
-	run := func(q *Queue, c sqlq.JobChange, find func(*erasure) ([]any, error)) error {
-		e, err := q.newErasure(ctx, c)
-		if err != nil {
-			return err
-		}
-		e.byFilter = true
-		e.oneQueue = d.Table == nil && cmp.Or(deadGroups...) != q.table.GroupValue
-		ids, err := find(e)
-		if err != nil {
-			return e.failed("selecting the jobs to delete", err)
-		}
-		e.result = sum
-		e.result.Total += len(ids)
-		err = e.eraseAll(ctx, ids)
-		sum = e.result
-		return err
-	}
-	walk := func(e *erasure) ([]any, error) {
-		if d.Table != nil {
-			e.groups = nil
-		}
-		e.byOrigin = d.Table == nil && e.l.Has(schema.RoleGroup)
-		return e.walk(ctx, f, deadGroups)
-	}
+	sum, err := s.erase(ctx, nil)
 	var skipped error
-	switch {
-	case f.State == "":
-		err = run(q, sqlq.JobChange{DeadLetter: cmp.Or(deadGroups...)}, walk)
-	case d.Table != nil:
-		var parts []action.Part
-		parts, skipped, err = q.selectInTable(ctx, f, *d.Table)
-		for i := 0; err == nil && i < len(parts); i++ {
-			part := parts[i]
-			err = run(q, sqlq.JobChange{IfState: f.State, DeadLetter: part.Group}, func(e *erasure) ([]any, error) {
-				e.groups = []string{part.Group}
-				return e.l.ParseIDs(part.IDs), nil
-			})
-		}
-	case f.State != sqlq.JobDead || len(deadGroups) > 0:
-		f.DeadLetter = cmp.Or(deadGroups...)
-		err = run(q, sqlq.JobChange{IfState: f.State, DeadLetter: f.DeadLetter}, func(e *erasure) ([]any, error) {
-			ids, err := q.SelectJobs(ctx, f)
-			return e.l.ParseIDs(ids), err
-		})
-	case len(deadTables) == 0:
-		err = q.checkState(f)
-	}
-	for _, table := range deadTables { // last, because jobs move there
-		if err == nil && (f.State == "" || f.State == sqlq.JobDead) {
-			err = run(q, sqlq.JobChange{IfState: sqlq.JobDead, DeadLetter: table}, func(e *erasure) ([]any, error) {
-				e.IfState = f.State
-				return walk(e)
-			})
-		}
+	for _, skip := range s.skipped {
+		skipped = errors.Join(skipped, fmt.Errorf("%s: group %q was skipped, because %s; call DeleteJobs on its queue, or leave State empty", q.name, skip.Group, skip.Reason))
 	}
 	return sum, cmp.Or(err, errors.Join(skipped, q.remains(sum)))
 }
 
-// deadLettersOf returns the dead-letter groups and tables that a deletion covers.
-func (q *Queue) deadLettersOf(d Deletion) (groups, tables []string) {
-	names := []string{d.Filter.DeadLetter}
-	switch {
-	case d.Table != nil:
-		for name := range d.Table.Owners {
-			names = append(names, name)
+// selectErased finds the jobs of a deletion, and changes nothing.
+func (q *Queue) selectErased(ctx context.Context, d Deletion) (s *selection, err error) {
+	if len(d.States) == 0 {
+		d.States = []action.ErasedState{{Find: d.Filter.State, Stay: d.Filter.State}}
+	}
+	d.Filter.State = d.States[0].Find
+	if err := q.checkDeletion(d.Filter); err != nil {
+		return nil, err
+	}
+	if q, err = q.forChange(ctx, d.Tx); err != nil {
+		return nil, err
+	}
+	s = &selection{Deletion: d, q: q}
+	s.findDeadLetterQueues()
+	if err := s.selectCompletions(ctx); err != nil {
+		return nil, err
+	}
+	for _, state := range s.States {
+		// A table that cannot list one of several states has those jobs under another state.
+		if err := s.selectState(ctx, state); err != nil && (len(s.States) == 1 || !errors.Is(err, errors.ErrUnsupported)) {
+			return nil, err
 		}
-	case names[0] == "" && q.table.Group != "":
-		names[0] = q.table.GroupValue + action.DeadSuffix
+	}
+	for _, table := range s.deadTables {
+		if s.covers(sqlq.JobDead) {
+			if err := s.selectInDeadTable(ctx, table); err != nil {
+				return nil, err
+			}
+		}
+	}
+	ids := make([]string, s.completions.count()) // they have no row id
+	for _, part := range s.parts {
+		ids = append(ids, idTexts(part.ids)...)
+	}
+	return s, q.checkOneMeaning(cmp.Or(s.Filter.ID, s.Filter.RowID), ids)
+}
+
+// checkDeletion rejects a filter that may select other jobs than the caller means.
+func (q *Queue) checkDeletion(f sqlq.JobFilter) error {
+	if (f == sqlq.JobFilter{DeadLetter: f.DeadLetter, AsOf: f.AsOf, Text: f.Text}) && strings.TrimSpace(f.Text) == "" {
+		return schema.ConfigError(q.name, "JobFilter", "it is empty, so it would delete every job", "set a field such as Key, Argument or State")
+	}
+	if f.State == "" && f.Failed {
+		return q.checkStateName("State", f.State)
+	}
+	return q.checkVerbatim(f)
+}
+
+// checkVerbatim rejects the Argument of a change if its syntax alters the value.
+func (q *Queue) checkVerbatim(f sqlq.JobFilter) error {
+	if err := search.CheckVerbatim(f.Argument); err != nil {
+		return schema.ConfigError(q.name, "Argument", err.Error(), "in Go, build it with sqlq.ArgumentEquals")
+	}
+	return nil
+}
+
+// checkOneMeaning rejects the ID of a change if it is the row id of one selected job, and also selects another.
+func (q *Queue) checkOneMeaning(id string, selected []string) error {
+	if search.IsAmbiguous(id, selected) {
+		return schema.ConfigError(q.name, "ID", fmt.Sprintf("%q is the row id of one job, and also identifies another", id), "set RowID or MessageID instead, or narrow the filter")
+	}
+	return nil
+}
+
+func idTexts(ids []any) []string {
+	texts := make([]string, len(ids))
+	for i, id := range ids {
+		texts[i] = schema.IDText(id)
+	}
+	return texts
+}
+
+// covers reports whether the selection has all jobs in a state.
+func (s *selection) covers(state sqlq.JobState) bool {
+	return slices.ContainsFunc(s.States, func(given action.ErasedState) bool { return given.Find == "" || given.Find.Includes(state) })
+}
+
+// findDeadLetterQueues sets the dead-letter groups and tables that the selection covers.
+func (s *selection) findDeadLetterQueues() {
+	t := &s.q.table
+	names := append([]string{s.Filter.DeadLetter}, s.DeadLetters...)
+	switch {
+	case s.Table != nil:
+		names = slices.AppendSeq(names, maps.Keys(s.Table.Owners))
+	case t.Group != "" && (s.Filter.DeadLetter == "" || s.Filter.State == ""):
+		names = append(names, t.GroupValue+action.DeadSuffix)
 	}
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
-		switch _, isTable := schema.DeadTarget(&q.table, name); {
+		switch _, isTable := schema.DeadTarget(t, name); {
 		case name == "":
 		case isTable:
-			tables = append(tables, name)
+			s.deadTables = append(s.deadTables, name)
 		default:
-			groups = append(groups, name)
+			s.deadGroups = append(s.deadGroups, name)
 		}
 	}
-	return groups, tables
 }
 
-// selectInTable selects the jobs of all queues in one state. skipped names the groups whose rows may be in
-// that state, although no stored fact says so.
-func (q *Queue) selectInTable(ctx context.Context, f sqlq.JobFilter, groups action.Groups) (parts []action.Part, skipped, err error) {
-	parts, skips, err := TableJobs{Queue: q}.Select(ctx, action.Filter{JobFilter: f, Groups: groups, Changes: true})
-	for _, skip := range skips {
-		skipped = errors.Join(skipped, fmt.Errorf("%s: group %q was skipped, because %s; call DeleteJobs on its queue, or leave State empty", q.name, skip.Group, skip.Reason))
+// selectState selects the rows of the job table in a state, or in all states if that is empty.
+func (s *selection) selectState(ctx context.Context, state action.ErasedState) error {
+	q := s.q
+	f := s.Filter
+	f.State = state.Find
+	if f.State == "" {
+		return s.add(ctx, sqlq.JobChange{}, func(ctx context.Context, e *erasure) ([]any, error) { return s.walk(ctx, e, f) })
 	}
-	return parts, skipped, err
+	if err := q.checkState(sqlq.JobFilter{State: f.State, Failed: f.Failed, DeadLetter: "any"}); err != nil {
+		return err
+	}
+	switch {
+	case s.Table != nil && q.table.Group != "":
+		return s.selectInTable(ctx, f, state.Stay)
+	case f.State == sqlq.JobDead && len(s.deadGroups)+len(s.deadTables) == 0:
+		return q.checkState(f)
+	}
+	groups := []string{""}
+	if f.State == sqlq.JobDead {
+		groups = s.deadGroups
+	}
+	for _, f.DeadLetter = range groups {
+		err := s.add(ctx, sqlq.JobChange{IfState: state.Stay, DeadLetter: f.DeadLetter}, func(ctx context.Context, _ *erasure) ([]any, error) {
+			return q.selectIDs(ctx, f)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// selectInTable selects the jobs of many queues in one state. It skips the groups whose rows may be in that
+// state, although no stored fact says so.
+func (s *selection) selectInTable(ctx context.Context, f sqlq.JobFilter, stay sqlq.JobState) error {
+	parts, skipped, err := TableJobs{Queue: s.q}.Select(ctx, action.Filter{JobFilter: f, Groups: *s.Table, Queues: s.Queues, Changes: true})
+	for _, skip := range skipped {
+		s.skip(skip)
+	}
+	for i := 0; err == nil && i < len(parts); i++ {
+		part := parts[i]
+		err = s.add(ctx, sqlq.JobChange{IfState: stay, DeadLetter: part.Group}, func(_ context.Context, e *erasure) ([]any, error) {
+			e.groups = []string{part.Group}
+			return e.l.ParseIDs(part.IDs), nil
+		})
+	}
+	return err
+}
+
+// selectInDeadTable selects the rows of a dead-letter table.
+func (s *selection) selectInDeadTable(ctx context.Context, table string) error {
+	f := s.Filter
+	if f.State != "" {
+		f.State = sqlq.JobDead
+	}
+	return s.add(ctx, sqlq.JobChange{IfState: sqlq.JobDead, DeadLetter: table}, func(ctx context.Context, e *erasure) ([]any, error) {
+		e.IfState = f.State
+		return s.walk(ctx, e, f)
+	})
+}
+
+// add runs a search, and selects those of its rows that no earlier search has found.
+func (s *selection) add(ctx context.Context, c sqlq.JobChange, find func(context.Context, *erasure) ([]any, error)) error {
+	e, err := s.q.newErasure(ctx, c)
+	if err != nil {
+		return err
+	}
+	e.byFilter = true
+	e.oneQueue = s.Table == nil && s.Filter.DeadLetter != s.q.table.GroupValue
+	part := &selectedRows{erasure: e}
+	part.find = func(ctx context.Context) ([]any, error) {
+		ids, err := find(ctx, e)
+		if err == nil {
+			ids, err = s.narrow(ctx, e, ids)
+		}
+		return ids, e.failed("selecting the jobs to delete", err)
+	}
+	if part.ids, err = part.find(ctx); err != nil {
+		return err
+	}
+	if len(s.States) > 1 && !part.dead { // a job may have moved between two of the states
+		seen := make(map[string]bool)
+		for _, earlier := range s.parts {
+			for _, id := range earlier.ids {
+				seen[schema.IDText(id)] = true
+			}
+		}
+		part.ids = slices.DeleteFunc(part.ids, func(id any) bool { return seen[schema.IDText(id)] })
+	}
+	s.parts = append(s.parts, part)
+	return nil
+}
+
+// skip records that the selection leaves out matching rows of a group.
+func (s *selection) skip(skip action.Skip) {
+	if !slices.ContainsFunc(s.skipped, func(known action.Skip) bool { return known.Group == skip.Group }) {
+		s.skipped = append(s.skipped, skip)
+	}
+}
+
+// erase deletes the selected jobs. progress may be nil.
+func (s *selection) erase(ctx context.Context, progress func(sqlq.JobResult)) (sum sqlq.JobResult, err error) {
+	// The completion jobs come first, because deleting the last member finishes a batch.
+	if sum, err = s.completions.erase(ctx); err != nil {
+		return sum, err
+	}
+	hasMoved := false
+	for _, part := range s.parts {
+		// A selected row that has left the job table may now be in a dead-letter table, under another id.
+		if hasMoved && part.dead {
+			if part.ids, err = part.find(ctx); err != nil {
+				return sum, err
+			}
+		}
+		total := sum.Total + len(part.ids)
+		part.Progress = progress
+		part.result = sum
+		part.result.Total = total
+		err = part.eraseAll(ctx, part.ids)
+		if sum = part.result; err != nil {
+			return sum, err
+		}
+		hasMoved = hasMoved || sum.Total < total && !part.dead
+	}
+	return sum, nil
 }
 
 // remains returns the error for matching jobs that were not deleted, or nil.
@@ -146,9 +303,16 @@ func (q *Queue) remains(r sqlq.JobResult) (err error) {
 	return nil
 }
 
-// walk returns the ids of the rows in any state that match a filter.
-func (e *erasure) walk(ctx context.Context, f sqlq.JobFilter, deadGroups []string) (ids []any, err error) {
-	e.deadGroups = deadGroups
+// walk returns the ids of the rows of e in any state that match a filter.
+func (s *selection) walk(ctx context.Context, e *erasure, f sqlq.JobFilter) (ids []any, err error) {
+	e.deadGroups = s.deadGroups
+	switch {
+	case s.Table != nil:
+		e.groups = nil
+	case !e.dead:
+		e.groups = append([]string{s.q.table.GroupValue}, s.deadGroups...)
+	}
+	e.byOrigin = s.Table == nil && e.l.Has(schema.RoleGroup)
 	flat := *e.l
 	flat.Group = ""
 	takesRowID := !e.dead || f.State == sqlq.JobDead // a dead-letter table numbers its rows again
@@ -163,11 +327,16 @@ func (e *erasure) walk(ctx context.Context, f sqlq.JobFilter, deadGroups []strin
 		rows.group = e.l.Out(schema.RoleGroup, "t")
 	}
 	scan.streams = []*stream{rows}
-	var matches []tableMatch
-	if f.ID != "" && (takesRowID || scan.onlyRowID() && e.l.Column(schema.RoleID).Kind != schema.KindInteger) {
-		if matches, err = e.named(ctx, scan); err != nil {
-			return nil, err
+	matches, err := e.named(ctx, scan)
+	if err != nil {
+		return nil, err
+	}
+	if !takesRowID && (!scan.hasOnlyRowIDs() || e.l.Column(schema.RoleID).Kind == schema.KindInteger) {
+		// An operator copies the ID from a list, which shows the rows of both tables.
+		if len(matches) > 0 && s.IsTyped {
+			return nil, fmt.Errorf("nothing was changed: row %s of %s may be another job, because that table has its own IDs; select a state", f.ID, e.DeadLetter)
 		}
+		matches = nil
 	}
 	more, err := scan.take(ctx, rows, math.MaxInt)
 	if err != nil {

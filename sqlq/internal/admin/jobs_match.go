@@ -93,7 +93,9 @@ func (s *jobSearch) match(c *candidate) bool {
 	if f.Argument != "" && len(c.Payload) < c.size { // a part of the body may be other JSON
 		return false
 	}
-	if f.ID != "" && (f.ID != job.Message.ID || f.ID == schema.IDText(c.ID)) {
+	// A scan finds a Message.ID, unless [jobSearch.byRowID] has returned the row.
+	isNamed := f.ID == schema.IDText(c.ID) && (f.MessageID == "" || s.storesIDAsRowID())
+	if f.ID != "" && (f.ID != job.Message.ID || isNamed || f.RowID != "") {
 		return false
 	}
 	return s.selects(&job)

@@ -49,11 +49,23 @@ func (q *Queue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobPage, er
 
 // SelectJobs returns the ids of all jobs that match a filter.
 func (q *Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, error) {
+	if err := q.checkVerbatim(f); err != nil {
+		return nil, err
+	}
+	ids, err := q.selectIDs(ctx, f)
+	texts := idTexts(ids)
+	if err = cmp.Or(err, q.checkOneMeaning(f.ID, texts)); err != nil {
+		return nil, err
+	}
+	return texts, nil
+}
+
+// selectIDs returns the distinct ids of the jobs that match a filter.
+func (q *Queue) selectIDs(ctx context.Context, f sqlq.JobFilter) (ids []any, err error) {
 	s, err := q.newSearch(ctx, f, "")
 	if err != nil {
 		return nil, err
 	}
-	var ids []any
 	if f.AsOf == "" {
 		if f.AsOf, err = s.asOf(ctx); err == nil {
 			s.existed, _ = s.parseAsOf(f.AsOf)
@@ -70,11 +82,7 @@ func (q *Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, err
 	if err != nil {
 		return nil, s.failed(fmt.Sprintf("selecting %s jobs", f.State), err)
 	}
-	texts := make([]string, len(ids))
-	for i, id := range ids {
-		texts[i] = schema.IDText(id)
-	}
-	return distinct(texts), nil // a job that is retried during the scan moves in the index
+	return s.l.ParseIDs(distinct(idTexts(ids))), nil // a job that is retried during the scan moves in the index
 }
 
 // distinct removes repeated ids in place, and keeps the order.
@@ -140,7 +148,11 @@ func (j *jobs) newSearch(f sqlq.JobFilter) (*jobSearch, error) {
 	if !ok {
 		return nil, schema.ConfigError(j.q.name, "AsOf", fmt.Sprintf("%q is not valid for this table", f.AsOf), "pass the AsOf value of a page")
 	}
+	if id := cmp.Or(f.ID, f.RowID, f.MessageID); f.ID+f.RowID+f.MessageID != id {
+		return nil, schema.ConfigError(j.q.name, "ID", "more than one of ID, RowID and MessageID is set", "set only one")
+	}
 	s := &jobSearch{jobs: j, filter: f, existed: existed}
+	s.filter.ID = cmp.Or(f.ID, f.RowID, f.MessageID) // the other two only restrict its meaning from here on
 	return s, s.prepare()
 }
 
@@ -259,7 +271,7 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 
 // byRowID returns the job whose row id is filter.ID, if it matches. The scan skips that row.
 func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
-	if s.filter.ID == "" {
+	if s.filter.ID == "" || s.filter.MessageID != "" && !s.storesIDAsRowID() {
 		return nil, nil
 	}
 	if s.onlyRowID() {
@@ -280,10 +292,18 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 	return ids, nil
 }
 
-// onlyRowID reports whether the filter has an ID, and the table has no Message.ID other than the row id.
+// onlyRowID reports whether the filter has an ID that no scan can find.
 func (s *jobSearch) onlyRowID() bool {
+	return s.filter.RowID != "" || s.filter.ID != "" && s.hasOnlyRowIDs()
+}
+
+// hasOnlyRowIDs reports whether the table has no Message.ID other than the row id.
+func (s *jobSearch) hasOnlyRowIDs() bool { return !s.l.Has(schema.RoleHeaders) || s.storesIDAsRowID() }
+
+// storesIDAsRowID reports whether Message.ID becomes the row id.
+func (s *jobSearch) storesIDAsRowID() bool {
 	c := s.l.Column(schema.RoleID)
-	return s.filter.ID != "" && (!s.l.Has(schema.RoleHeaders) || s.q.db.Dialect.TakesID(c) && !c.ReadOnly)
+	return s.q.db.Dialect.TakesID(c) && !c.ReadOnly
 }
 
 // collect merges the streams and appends matching ids until there are n.

@@ -44,12 +44,15 @@ func (s *survey) selectAll(ctx context.Context, scan *jobSearch) (all []tableMat
 			return nil, err
 		}
 	}
-	if id := s.filter.ID; id != "" { // a scan finds only a Message.ID
+	if id := scan.filter.ID; id != "" && (s.filter.MessageID == "" || scan.storesIDAsRowID()) { // a scan finds only a Message.ID
 		scan.filter.ID = ""
 		if all, err = scan.take(ctx, s.among(position{}, []string{id}), 1); err != nil {
 			return nil, err
 		}
 		all = slices.DeleteFunc(all, func(row tableMatch) bool { return !strings.EqualFold(schema.IDText(row.id), id) })
+	}
+	if s.filter.RowID != "" {
+		return all, nil
 	}
 	for _, g := range s.wanted() {
 		found, err := s.selectIn(ctx, g)
