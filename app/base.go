@@ -70,7 +70,8 @@ func newBase(c Config) *Base {
 }
 
 // UI returns the web UI, which works under any path. It shows message bodies and can change jobs, so
-// it serves only requests from this machine, unless [settleui.Options].Allow is set in Config.UI.
+// a request needs a token and must come from this machine, unless [settleui.Options].Allow is set in
+// Config.UI.
 func (b *Base) UI() http.Handler { return b.ui }
 
 // Health returns the handler of the health checks /readyz and /livez. See [health.Handler]. Serve it

@@ -70,7 +70,7 @@ func brokerBackend(e everydayBroker, connect func(*featureBroker) (end func(), e
 	var ending sync.WaitGroup
 	open := func(ctx context.Context, b *featureBench, _ int) (err error) {
 		f := &featureBroker{raw: e.raw}
-		b.broker, b.app = f, app.NewWithoutDB(app.Config{Logger: slog.New(slog.DiscardHandler)})
+		b.broker, b.app = f, app.NewWithoutDB(app.Config{Logger: slog.New(slog.DiscardHandler), UI: openUI})
 		endLater := func(end func()) { b.cleanUps = append(b.cleanUps, func() { ending.Go(end) }) } // RabbitMQ's takes a second
 		if f.queue, f.in, _, err = e.input(ctx); err != nil {
 			return err

@@ -148,7 +148,7 @@ func (b *featureBench) assemble(d database, pools featurePools) {
 		d.analyze = []string{"VACUUM ANALYZE bench_jobs"} // a checkpoint would take longer than most rows
 	}
 	b.queueTable = &queueTable{database: d, queue: b.db.queue(jobsTable()), another: b.db.queue, sql: pools.plain}
-	b.service = app.New(b.db, app.Config{TablePrefix: "bench_", Logger: errorLogger})
+	b.service = app.New(b.db, app.Config{TablePrefix: "bench_", Logger: errorLogger, UI: openUI})
 	b.app = b.service.Base
 	b.jobs = engine.NewQueue(b.db.Database(), jobsTable())
 	b.batches = batch.New(b.jobs, batch.Options{})

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/settlemq/settle/settleui"
 )
 
 // This file requests the pages of the web UI, and confirms its actions, for features_tools.go.
@@ -20,6 +22,9 @@ const (
 	ownSource = "{source}" // the queue "bench"
 	firstID   = "{id}"
 )
+
+// openUI admits every request. The benchmarks call the handler directly, and serve it on no port.
+var openUI = settleui.Options{Allow: func(*http.Request) bool { return true }}
 
 // byPage returns the row of a page, given pairs of parameters and values.
 func byPage(name string, plain task, pairs ...string) feature {
@@ -67,7 +72,6 @@ func byAction(name, state, do, plain string) feature {
 func (b *featureBench) request(ctx context.Context, method, address string, form url.Values) *httptest.ResponseRecorder {
 	r := httptest.NewRequestWithContext(ctx, method, "http://localhost/"+address, strings.NewReader(form.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	r.RemoteAddr = "127.0.0.1:1234" // the UI serves only local requests
 	w := httptest.NewRecorder()
 	b.app.UI().ServeHTTP(w, r)
 	return w

@@ -133,7 +133,7 @@ func (s *largeService) dropTables(ctx context.Context) error {
 
 // assembleLargeService creates the app and its tables.
 func assembleLargeService[Q app.Queue](ctx context.Context, s *largeService, db app.DB[Q]) error {
-	a := app.New(db, app.Config{TablePrefix: "bench_", Logger: errorLogger})
+	a := app.New(db, app.Config{TablePrefix: "bench_", Logger: errorLogger, UI: openUI})
 	for i := range largeQueues {
 		if q := a.Queue(queueName(i), presetWorkers); i == 0 {
 			s.backlog = any(q).(sqlq.Browser)

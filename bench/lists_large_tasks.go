@@ -135,7 +135,6 @@ func (s *largeService) page(pairs ...string) func(context.Context) (string, erro
 	return func(ctx context.Context) (string, error) {
 		w := httptest.NewRecorder()
 		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/?"+query.Encode(), nil)
-		r.RemoteAddr = "127.0.0.1:1234" // the UI serves only local requests
 		s.app.UI().ServeHTTP(w, r)
 		if w.Code != http.StatusOK {
 			return "", fmt.Errorf("the response has status %d", w.Code)

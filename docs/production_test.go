@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"net/http/cookiejar"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -35,9 +36,10 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 				return strings.Contains(s.call("GET", s.private+"/metrics"), "settle_handled_messages_total")
 			}, sqltest.Deadline, 10*time.Millisecond)
 			assert.Contains(t, s.call("GET", s.private+"/metrics"), "messaging_client_sent_messages_total")
+			assert.Regexp(t, "^403.*Options.Allow", s.call("GET", s.private+"/settle/"))
+			s.openUI()
 			assert.Contains(t, s.call("GET", s.private+"/settle/"), "shop_jobs/emails")
 			assert.Contains(t, s.call("GET", s.public+"/settle/"), "404")
-			assert.Regexp(t, "^403.*Options.Allow", s.call("GET", s.private+"/settle/", "X-Forwarded-For"))
 			assert.Regexp(t, "^200", s.call("GET", s.private+"/readyz", "X-Forwarded-For"))
 			s.stop()
 		})
@@ -65,6 +67,7 @@ func TestProduction_TwoServicesShareAnApplicationsDatabase(t *testing.T) {
 		ON date_trunc('second', s.created_at) = date_trunc('second', b.created_at)
 		WHERE s.processed_at IS NOT NULL AND b.processed_at IS NOT NULL AND s.headers::text LIKE '%email.digest%' AND b.headers::text LIKE '%email.digest%'`)
 	shop.awaitReady()
+	shop.openUI()
 	assert.NotContains(t, shop.call("GET", shop.private+"/settle/"), "billing_")
 	shop.stop()
 	billing.signUp()
@@ -85,13 +88,15 @@ type runningService struct {
 	process         *exec.Cmd
 	log             *bufio.Scanner
 	public, private string // its addresses
+	client          http.Client
 }
 
 func runService(t *testing.T, program string, env ...string) *runningService {
 	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(2*time.Minute))
 	t.Cleanup(cancel)
 	s := &runningService{t: t, ctx: ctx, process: exec.CommandContext(ctx, program)}
-	s.process.Env = append(os.Environ(), env...)
+	s.process.Env = append(append(os.Environ(), "SETTLE_UI_TOKEN="), env...)
+	s.client.Jar, _ = cookiejar.New(nil) // it never fails
 	stdout, err := s.process.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, s.process.Start())
@@ -103,7 +108,7 @@ func runService(t *testing.T, program string, env ...string) *runningService {
 }
 
 // await reads the log up to a message. The log must have no error.
-func (s *runningService) await(message string) (record struct{ Level, Msg, Public, Private string }) {
+func (s *runningService) await(message string) (record struct{ Level, Msg, Public, Private, Link string }) {
 	for record.Msg != message {
 		require.True(s.t, s.log.Scan(), "the service did not log %q", message)
 		require.NoError(s.t, json.Unmarshal(s.log.Bytes(), &record))
@@ -119,11 +124,18 @@ func (s *runningService) call(method, target string, headers ...string) string {
 	for _, name := range headers {
 		request.Header.Set(name, "192.0.2.1")
 	}
-	response, err := http.DefaultClient.Do(request)
+	response, err := s.client.Do(request)
 	require.NoError(s.t, err)
 	defer response.Body.Close()
 	body, _ := io.ReadAll(response.Body)
 	return response.Status + string(body)
+}
+
+// openUI follows the guide: it requests the web UI, and opens the link that the service then logs.
+func (s *runningService) openUI() {
+	s.call("GET", s.private+"/settle/")
+	link := s.await("web UI needs its token").Link
+	require.Regexp(s.t, "^200", s.call("GET", strings.TrimPrefix(link, "http://")))
 }
 
 // signUp enqueues a job, and waits until this process has run it.

@@ -58,6 +58,7 @@ func TestProduction_RunsOnSQLiteWithoutATemporaryDirectory(t *testing.T) {
 	}
 	sqltest.Eventually(t, db.Database(), 0, countUnfinished)
 	old.awaitReady()
+	old.openUI()
 	assert.Contains(t, old.call("GET", old.private+"/settle/"), "shop_jobs/emails")
 	assert.Contains(t, old.call("GET", old.private+"/settle/?view=search&text=example.com"), "email.welcome")
 

@@ -4,52 +4,72 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
+	"net/url"
+	"time"
 
-	"github.com/settlemq/settle/internal/loopback"
+	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/uitoken"
 )
 
-// IsLocal reports whether r comes directly from this machine: its peer is a loopback address, its Host is
-// localhost or a loopback address, and it has no forwarding header, such as Forwarded, X-Forwarded-For,
-// X-Real-IP or Via. Requests through "kubectl port-forward" or an SSH tunnel are local.
-//
-// It is the default of [Options].Allow. Call it there to accept local requests in addition to others.
-func IsLocal(r *http.Request) bool { return checkLocal(r) == nil }
+// This file decides who may use the UI at all.
 
-// checkLocal returns why r is not local.
-func checkLocal(r *http.Request) error {
-	if !loopback.Is(r.RemoteAddr) {
-		return errors.New("its peer is not a loopback address")
-	}
-	if !loopback.Is(r.Host) { // a web page can point its own name at the loopback address (DNS rebinding)
-		return errors.New("its Host is not localhost or a loopback address")
-	}
-	for name := range r.Header {
-		if isForwardingHeader(name) {
-			return fmt.Errorf("it has the forwarding header %s", cut(name, excerptSize))
-		}
-	}
-	return nil
+const (
+	linkMessage  = "web UI needs its token"
+	linkInterval = time.Minute // between two records of linkMessage
+)
+
+// defaultAccess is the rule that applies without Options.Allow.
+type defaultAccess struct {
+	token    uitoken.Token
+	isRandom bool
+	links    throttle.Gate
 }
 
-// isForwardingHeader reports whether proxies add the header. Many have their own name for the client's
-// address, such as CF-Connecting-IP, so it matches families of names.
-func isForwardingHeader(name string) bool {
-	name = strings.ToLower(name)
-	return name == "via" || name == "x-envoy-external-address" || strings.Contains(name, "forwarded") || strings.HasSuffix(name, "-ip")
+// admit passes r to ui if it is allowed. Otherwise it answers r, and reveals nothing about the service.
+func (h *handler) admit(w http.ResponseWriter, r *http.Request, ui http.HandlerFunc) {
+	if h.options.Allow != nil {
+		if h.options.Allow(r) {
+			ui(w, r)
+		} else {
+			forbid(w, "Options.Allow rejected this request")
+		}
+		return
+	}
+	const withLogin = "or set Options.Allow to accept the users of your login"
+	switch err := h.access.token.Serve(w, r, ui); {
+	case errors.Is(err, uitoken.ErrToken):
+		h.logLink(r)
+		forbid(w, fmt.Sprintf("request rejected because %v. Open the link that this process logs with the message %q, "+
+			"add ?token= and the value of its %s to this address, %s", err, linkMessage, uitoken.Variable, withLogin))
+	case err != nil:
+		forbid(w, fmt.Sprintf("request rejected because %v. By default the web UI serves only its own machine: "+
+			"open it as localhost, through kubectl port-forward or an SSH tunnel, %s", err, withLogin))
+	}
 }
 
-// checkAccess returns why r may not use the UI at all. The text reveals nothing about the service.
-func (s *server) checkAccess(r *http.Request) error {
-	if s.options.Allow != nil {
-		if !s.options.Allow(r) {
-			return errors.New("settleui: Options.Allow rejected this request")
-		}
-		return nil
+func forbid(w http.ResponseWriter, reason string) {
+	w.Header().Set("Cache-Control", "no-store")
+	http.Error(w, "settleui: "+reason, http.StatusForbidden)
+}
+
+// logLink logs the link that would have admitted r, whose Host is a loopback address.
+func (h *handler) logLink(r *http.Request) {
+	if !h.access.links.Allow(linkInterval) {
+		return
 	}
-	if err := checkLocal(r); err != nil {
-		return fmt.Errorf("settleui: request rejected because %w. By default the web UI serves only its own machine: "+
-			"open it as localhost, through kubectl port-forward or an SSH tunnel, or set Options.Allow to accept the users of your login", err)
+	link := url.URL{Scheme: "http", Host: r.Host, Path: "/", RawQuery: h.access.token.Query()}
+	if r.TLS != nil {
+		link.Scheme = "https"
 	}
-	return nil
+	// RequestURI still has the path that http.StripPrefix removes from r.URL.
+	if sent, err := url.ParseRequestURI(r.RequestURI); err == nil && len(sent.Path) <= 2*excerptSize {
+		link.Path = sent.Path
+	}
+	hint := "open the link; it works until this process exits"
+	// A configured token outlives the process and opens every replica, so it stays out of the log.
+	if !h.access.isRandom {
+		link.RawQuery = "token=$" + uitoken.Variable
+		hint = "open the link with the value of " + uitoken.Variable + ", percent-encoded"
+	}
+	h.logger().WarnContext(r.Context(), linkMessage, "link", link.String(), "hint", hint)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settleui"
 )
 
@@ -18,7 +19,7 @@ func (o origin) send(ui http.Handler, r *http.Request) *httptest.ResponseRecorde
 	r.RemoteAddr = o.peer
 	r.Host = o.host
 	if o.header != "" {
-		r.Header.Set(o.header, "") // its presence counts, whatever it claims
+		r.Header.Set(o.header, "192.0.2.1")
 	}
 	w := httptest.NewRecorder()
 	ui.ServeHTTP(w, r)
@@ -27,26 +28,25 @@ func (o origin) send(ui http.Handler, r *http.Request) *httptest.ResponseRecorde
 
 func get(query string) *http.Request { return httptest.NewRequest(http.MethodGet, "/"+query, nil) }
 
-func TestAccess_DefaultServesLocalRequests(t *testing.T) {
+func TestAccess_DefaultServesLocalRequestsWithTheToken(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		s := serve(t, settleui.Options{}, "secret")
 		for _, from := range []origin{
 			{"127.0.0.1:50000", "localhost:8081", ""},
 			{"127.0.0.1:50000", "LOCALHOST", "X-Request-Id"},
-			{"127.0.0.2:50000", "127.0.0.1:9000", "Authorization"},
+			{"127.0.0.2:50000", "127.0.0.1:9000", "X-Forwarded-For"},
 			{"[::1]:50000", "[::1]:8081", ""},
 			{"[::ffff:127.0.0.1]:50000", "[::1]", ""},
 		} {
-			r := get(dead("letter", "1"))
-			w := from.send(s.page, r)
+			assert.Equal(t, http.StatusForbidden, from.send(s.page, get(dead("letter", "1"))).Code, from)
+			w := from.send(uitest.WithToken(s.page), get(dead("letter", "1")))
 			assert.Equal(t, http.StatusOK, w.Code, from)
 			assert.Contains(t, w.Body.String(), "secret", from)
-			assert.True(t, settleui.IsLocal(r), from)
 		}
 	})
 }
 
-func TestAccess_DefaultRejectsOtherRequests(t *testing.T) {
+func TestAccess_DefaultRejectsOtherRequestsDespiteTheToken(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		asked := false
 		s := serve(t, settleui.Options{
@@ -61,20 +61,13 @@ func TestAccess_DefaultRejectsOtherRequests(t *testing.T) {
 		for _, host := range []string{"shop.example:8081", "localhost.example.com", "127.0.0.1.example.com", "192.0.2.1", "0.0.0.0:8081", ""} {
 			reasons[origin{"127.0.0.1:50000", host, ""}] = "its Host"
 		}
-		for _, header := range []string{
-			"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Original-Forwarded-For", "X-Real-Ip", "Via",
-			"Cf-Connecting-Ip", "True-Client-Ip", "X-Envoy-External-Address",
-		} {
-			reasons[origin{"127.0.0.1:50000", "localhost", header}] = header
-		}
 		for from, reason := range reasons {
 			for _, r := range []*http.Request{get(""), get(dead("letter", "1")), get("?asset=style.css"), get("?argument=1"), post(dead(), "pause")} {
-				w := from.send(s.page, r)
+				w := from.send(uitest.WithToken(s.page), r)
 				assert.Equal(t, http.StatusForbidden, w.Code, from)
 				assert.Contains(t, w.Body.String(), reason, from)
 				assert.Contains(t, w.Body.String(), "Options.Allow", from)
 				assert.NotContains(t, w.Body.String(), "secret", from)
-				assert.False(t, settleui.IsLocal(r), from)
 			}
 		}
 		assert.False(t, asked, "MaySee and MayChange may assume an allowed request")
@@ -85,7 +78,7 @@ func TestAccess_DefaultRejectsOtherRequests(t *testing.T) {
 func TestAccess_AllowAloneDecides(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		s := serve(t, settleui.Options{Allow: func(r *http.Request) bool { return r.Header.Get("X-User") == "ann" }})
-		w := origin{"127.0.0.1:50000", "localhost", ""}.send(s.page, post(dead(), "pause"))
+		w := origin{"127.0.0.1:50000", "localhost", ""}.send(uitest.WithToken(s.page), post(dead(), "pause"))
 		assert.Equal(t, http.StatusForbidden, w.Code)
 		assert.Contains(t, w.Body.String(), "Options.Allow")
 		assert.False(t, s.sub.Status().PauseRequested)

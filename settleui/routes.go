@@ -24,13 +24,10 @@ const (
 
 // ServeHTTP implements http.Handler.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if err := h.checkAccess(r); err != nil {
-		w.Header().Set("Cache-Control", "no-store")
-		http.Error(w, err.Error(), http.StatusForbidden)
-		return
-	}
-	own := handler{h.server, newVisibility(r, h.options.MaySee)}
-	own.serve(w, r)
+	h.admit(w, r, func(w http.ResponseWriter, r *http.Request) {
+		own := handler{h.server, newVisibility(r, h.options.MaySee)}
+		own.serve(w, r)
+	})
 }
 
 func (h *handler) serve(w http.ResponseWriter, r *http.Request) {

@@ -15,10 +15,10 @@
 // Without the app, call [New]. [NewStandalone] serves the same pages for a database, without a runtime.
 // The package imports no database driver and no broker client.
 //
-// The UI shows message bodies and changes jobs, so by default it serves only requests from its own
-// machine, such as those through "kubectl port-forward". Set [Options].Allow to accept the users of
-// your login. Use [Options].ReadOnly or [Options].MayChange for read-only users, and [Options].MaySee
-// to hide personal data.
+// The UI shows message bodies and changes jobs, so by default a request needs a token and must come
+// from the same machine, as it does through "kubectl port-forward". Set [Options].Allow to accept the
+// users of your login instead. Use [Options].ReadOnly or [Options].MayChange for read-only users, and
+// [Options].MaySee to hide personal data.
 //
 // Only queue tables can list waiting jobs; for a broker the UI shows counts and dead letters, and
 // for Kafka also partitions with the offsets of their waiting records. See docs/ui.md for limits,
@@ -54,6 +54,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/uitoken"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
@@ -66,8 +67,12 @@ type Options struct {
 	// Title is shown at the top of every page. The default is the program's name.
 	Title string
 	// Allow reports whether a request may use the UI. If it returns false, the response is 403 Forbidden.
-	// It is called once for each request, concurrently. The default is [IsLocal]. If Allow is set, it
-	// alone decides, also for local requests.
+	// It is called once for each request, concurrently. If Allow is set, it alone decides, also for
+	// local requests.
+	//
+	// Without Allow, a request's peer and Host must be loopback addresses, and the browser must have opened
+	// the UI with "?token=TOKEN". The token is the environment variable SETTLE_UI_TOKEN, or else random for
+	// each process. A local request without it logs the link as a warning, at most once a minute.
 	Allow func(*http.Request) bool
 	// MayChange reports whether an allowed request may make changes. If it returns false, the page has
 	// no buttons and a POST is rejected. Nil lets every allowed request make changes.
@@ -86,8 +91,8 @@ type Options struct {
 	AllowLive bool
 	// ReadOnly rejects every change, whatever MayChange returns.
 	ReadOnly bool
-	// Logger receives a record of every change, with the request's context. The default is
-	// Runtime.Logger, or slog.Default().
+	// Logger receives a record of every change, with the request's context, and the link that opens
+	// the UI. The default is Runtime.Logger, or slog.Default().
 	Logger *slog.Logger
 
 	// Tables adds every queue of these tables, including queues that the runtime does not consume.
@@ -154,6 +159,7 @@ type server struct {
 	began    time.Time
 	recorder recorder
 	used     usedTickets
+	access   defaultAccess
 	origin   http.CrossOriginProtection
 
 	mu    sync.Mutex // guards works
@@ -176,6 +182,7 @@ func newHandler(o Options) *handler {
 			panic("settleui: Options.TrustedOrigins: " + err.Error())
 		}
 	}
+	h.access.token, h.access.isRandom = uitoken.OfProcess()
 	h.host, _ = os.Hostname()
 	return h
 }

@@ -183,7 +183,7 @@ func TestLinks_WorkUnderAnyMountPath(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.Handle("/plain", s.page)
 	mux.Handle("/stripped/", http.StripPrefix("/stripped", s.page))
-	server := httptest.NewServer(mux)
+	server := httptest.NewServer(uitest.WithToken(mux))
 	defer server.Close()
 	for _, path := range []string{"/plain", "/stripped/", "/stripped/below/it"} {
 		for _, query := range []string{"", dead(), dead("letter", "1")} {

@@ -3,9 +3,6 @@ package main
 import (
 	"cmp"
 	"crypto/rand"
-	"crypto/sha256"
-	"crypto/subtle"
-	"encoding/hex"
 	"net"
 	"net/http"
 	"net/url"
@@ -14,6 +11,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/loopback"
+	"github.com/settlemq/settle/internal/uitoken"
 	"github.com/settlemq/settle/settleui"
 )
 
@@ -23,7 +21,7 @@ import (
 // uiAccess is where the UI listens, and whom it accepts. It has either a token or a proxy.
 type uiAccess struct {
 	address string
-	token   string
+	token   uitoken.Token
 	proxy   *url.URL // as browsers open it
 }
 
@@ -34,7 +32,7 @@ func uiAccessOf(cmd *cli.Command) (a uiAccess, err error) {
 	case err != nil:
 		return a, err
 	case proxy == "":
-		a.token = cmp.Or(token, rand.Text())
+		a.token = uitoken.Token(cmp.Or(token, rand.Text()))
 		return a, nil
 	case token != "":
 		return a, usageErrorf("-auth-proxy turns the token off, but -ui-token or SETTLE_UI_TOKEN sets one; remove either")
@@ -64,7 +62,7 @@ func loopbackAddress(text string) (string, error) {
 func (a uiAccess) link(listening net.Addr) string {
 	link := "http://" + listening.String() + "/"
 	if a.proxy == nil {
-		link += "?token=" + url.QueryEscape(a.token)
+		link += "?" + a.token.Query()
 	}
 	return link
 }
@@ -78,20 +76,15 @@ func (a uiAccess) handler(o settleui.Options) http.Handler {
 	ui := settleui.NewStandalone(o)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "no-store")
-		switch query := r.URL.Query(); {
+		switch {
 		case !a.answersAs(r.Host):
 			http.Error(w, "settle ui answers only as localhost, a loopback address or the host of -auth-proxy; open the URL that it printed", http.StatusForbidden)
 		case a.proxy != nil:
 			ui.ServeHTTP(w, r)
-		case r.Method == http.MethodGet && a.isToken(digestOf(query.Get("token"))):
-			http.SetCookie(w, &http.Cookie{Name: cookieName(r), Value: digestOf(a.token), Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
-			query.Del("token") // so that the address bar can be shared
-			w.Header().Set("Location", "?"+query.Encode())
-			w.WriteHeader(http.StatusSeeOther)
-		case a.hasCookie(r):
-			ui.ServeHTTP(w, r)
 		default:
-			http.Error(w, "the token is missing or outdated; open the link that settle ui printed when it started", http.StatusForbidden)
+			if err := a.token.Serve(w, r, ui); err != nil {
+				http.Error(w, err.Error()+"; open the link that settle ui printed when it started", http.StatusForbidden)
+			}
 		}
 	})
 }
@@ -101,21 +94,3 @@ func (a uiAccess) handler(o settleui.Options) http.Handler {
 func (a uiAccess) answersAs(host string) bool {
 	return loopback.Is(host) || a.proxy != nil && strings.EqualFold((&url.URL{Host: host}).Hostname(), a.proxy.Hostname())
 }
-
-func (a uiAccess) hasCookie(r *http.Request) bool {
-	cookie, err := r.Cookie(cookieName(r))
-	return err == nil && a.isToken(cookie.Value)
-}
-
-func (a uiAccess) isToken(digest string) bool {
-	return subtle.ConstantTimeCompare([]byte(digest), []byte(digestOf(a.token))) == 1
-}
-
-// digestOf returns a token in a form that a cookie can hold, whatever its characters.
-func digestOf(token string) string {
-	sum := sha256.Sum256([]byte(token))
-	return hex.EncodeToString(sum[:])
-}
-
-// cookieName contains the port, because a browser shares its cookies among the ports of a host.
-func cookieName(r *http.Request) string { return "settle_ui_" + (&url.URL{Host: r.Host}).Port() }

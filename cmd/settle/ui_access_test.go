@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/uitoken"
 )
 
 // uiClient keeps cookies and follows redirects, like a browser.
@@ -61,7 +63,7 @@ func TestUI_NeedsTheTokenOfItsLink(t *testing.T) {
 			assert.Regexp(t, "^403 .* open the link", c.send(method, home+query), query)
 		}
 	}
-	assert.Regexp(t, "^403", c.send(http.MethodGet, home, "Host", "localhost:1", "Cookie", "settle_ui_1="+digestOf(otherToken)))
+	assert.Regexp(t, "^403", c.send(http.MethodGet, home, "Host", "localhost:1", "Cookie", "settle_ui_1="+uitoken.Token(otherToken).Cookie("").Value))
 
 	assert.Contains(t, c.send(http.MethodGet, link+"&view=limits"), "<h1>Limits")
 	assert.Equal(t, "view=limits", c.last.Request.URL.RawQuery, "the token leaves the address bar")

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"io"
 	"net/http"
+	"net/http/cookiejar"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -37,7 +38,9 @@ func oneEvent(t *testing.T, to *receiver, args ...string) *exec.Cmd {
 // awaitPage waits until the page meets the condition.
 func awaitPage(t *testing.T, address string, condition func(page string) bool) {
 	t.Helper()
-	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	jar, err := cookiejar.New(nil)
+	require.NoError(t, err)
+	client := &http.Client{Jar: jar, Transport: &http.Transport{DisableKeepAlives: true}}
 	deadline := time.After(services.Patience(30 * time.Second))
 	for {
 		answer, err := client.Get(address)
@@ -69,6 +72,9 @@ func TestUI_ShowsAHealthyShopUntilSIGTERM(t *testing.T) {
 	}
 	require.NotEmpty(t, address)
 
+	home, _, _ := strings.Cut(address, "?")
+	awaitPage(t, home, regexp.MustCompile("the token is missing").MatchString)
+
 	item := regexp.MustCompile(`<li class="([\w-]+)"><span>(?:<strong>)?([^<]*)`)
 	awaitPage(t, address, func(page string) bool {
 		var problems []string
@@ -77,7 +83,7 @@ func TestUI_ShowsAHealthyShopUntilSIGTERM(t *testing.T) {
 		}
 		return slices.Equal(problems, []string{"failing-jobs jobs/billing", "dead-letters jobs/shop"})
 	})
-	awaitPage(t, address+"?view=batches", regexp.MustCompile(`(?s)stock reports.*catalog import.*40 of 40`).MatchString)
+	awaitPage(t, address+"&view=batches", regexp.MustCompile(`(?s)stock reports.*catalog import.*40 of 40`).MatchString)
 
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 	_, _ = io.Copy(io.Discard, out)

@@ -154,6 +154,10 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	running, done := context.WithCancel(ctx)
 	defer done()
 	if s.ui {
+		token, err := chooseToken()
+		if err != nil {
+			return err
+		}
 		shop, err := startShop(running, s.problems, logger, errs)
 		if err != nil {
 			return fmt.Errorf("starting the sample shop: %w", err)
@@ -161,13 +165,13 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 		defer func() { _ = shop.close() }() // its data is temporary
 		// The shop's app also delivers the webhooks, so that one web UI shows both.
 		a = shop.app
-		page, err := servePage(a.UI())
+		page, err := servePage(a.UI(), token)
 		if err != nil {
 			return err
 		}
 		defer page.close()
 		fmt.Fprintln(out, "web UI:", page.url)
-		again = "To deliver them again: press Redrive on " + page.url + ", or run\n  " + command + "\nPress Ctrl+C to exit."
+		again = "To deliver them again: press Redrive on " + page.url + " or run\n  " + command + "\nPress Ctrl+C to exit."
 	}
 
 	deliver := &deliverer{client: newClient(), url: endpoint}

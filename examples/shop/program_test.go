@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/uitoken"
 )
 
 // program is the shop or the warehouse, as a process that can be killed and restarted.
@@ -69,6 +70,9 @@ func (p *program) output() string {
 	return p.log.String()
 }
 
+// uiToken opens the web UI of both programs.
+const uiToken = "test"
+
 var client = &http.Client{
 	Timeout:       services.Patience(10 * time.Second),
 	Transport:     &http.Transport{DisableKeepAlives: true},
@@ -97,6 +101,7 @@ func (p *program) request(t *testing.T, method, audience, path, body string) (co
 	if !assert.NoError(t, err) {
 		return 0, ""
 	}
+	req.AddCookie(uitoken.Token(uiToken).Cookie(req.Host))
 	if strings.HasPrefix(body, "do=") { // a form of the web UI
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		req.Header.Set("Origin", url)

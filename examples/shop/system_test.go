@@ -60,7 +60,7 @@ func newSystem(t *testing.T) *system {
 	folder := t.TempDir()
 	made, err := exec.CommandContext(t.Context(), "go", append(build, "-o", folder, "./shop", "./warehouse")...).CombinedOutput()
 	require.NoError(t, err, "%s", made)
-	environment := append(os.Environ(), "SETTLE_POSTGRES_DSN="+dsn, "PGOPTIONS=-c search_path="+name)
+	environment := append(os.Environ(), "SETTLE_POSTGRES_DSN="+dsn, "PGOPTIONS=-c search_path="+name, "SETTLE_UI_TOKEN="+uiToken)
 	s.shop = &program{path: folder + "/shop", environment: environment, arguments: []string{"-rabbit", s.rabbit, "-inside", "127.0.0.1:0", "-listen", "127.0.0.1:0"}}
 	s.warehouse = &program{path: folder + "/warehouse", environment: environment, arguments: []string{"-rabbit", s.line.URL(), "-inside", "127.0.0.1:0"}}
 	for _, p := range []*program{s.shop, s.warehouse} {

@@ -24,6 +24,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 )
@@ -37,10 +38,14 @@ const markup = `{"name":"<script>document.title='run'</script><img src=x onerror
 // shop is a service with a web UI. It dead-letters every message until fixed is closed.
 type shop struct {
 	settlemem.Broker
+	ui    http.Handler
 	url   string
 	sub   *settle.Subscription
 	fixed chan struct{}
 }
+
+// serveSignedIn serves ui as if the browser had opened its link.
+func serveSignedIn(ui http.Handler) *httptest.Server { return httptest.NewServer(uitest.WithToken(ui)) }
 
 func open(t *testing.T) *shop {
 	t.Helper()
@@ -55,7 +60,8 @@ func open(t *testing.T) *shop {
 			return settle.DeadLetter(errors.New("no stock for order " + d.ID))
 		}
 	}, settle.Options{DeadLetter: "orders.dead"})
-	server := httptest.NewServer(http.StripPrefix("/admin", settleui.New(rt, settleui.Options{Title: "Shop"})))
+	s.ui = settleui.New(rt, settleui.Options{Title: "Shop"})
+	server := serveSignedIn(http.StripPrefix("/admin", s.ui))
 	t.Cleanup(server.Close)
 	s.url = server.URL + "/admin/settle"
 	ctx, cancel := context.WithCancel(context.Background())

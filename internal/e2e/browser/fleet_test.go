@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -74,7 +73,7 @@ func TestFleet_KilledWorkersShowAsAWarningAndARisingBacklog(t *testing.T) {
 	background.Go(func() {
 		ctl.RecordBacklog(t.Context(), func(context.Context) []control.Watched { return []control.Watched{{Source: queue}} })
 	})
-	server := httptest.NewServer(settleui.NewStandalone(settleui.Options{Tables: []sqlq.Browser{queue}, Control: ctl}))
+	server := serveSignedIn(settleui.NewStandalone(settleui.Options{Tables: []sqlq.Browser{queue}, Control: ctl}))
 	t.Cleanup(server.Close)
 
 	tab := newTab(t)

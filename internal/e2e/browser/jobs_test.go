@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"net/http/httptest"
 	"net/url"
 	"path/filepath"
 	"slices"
@@ -68,7 +67,7 @@ func openJobService(t *testing.T) *jobService {
 	release := make(chan struct{})
 	rt.Handle(o.emails, mailer(release), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
 	rt.Add(scheduler)
-	server := httptest.NewServer(settleui.New(rt, settleui.Options{
+	server := serveSignedIn(settleui.New(rt, settleui.Options{
 		Title: "Shop", Tables: []sqlq.Browser{o.emails}, Outboxes: []*outbox.Box{box}, Schedulers: []*schedule.Scheduler{scheduler},
 	}))
 	t.Cleanup(server.Close)

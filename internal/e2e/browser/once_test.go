@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"path/filepath"
 	"slices"
@@ -113,7 +112,7 @@ func openReplicas(t *testing.T, service services.Service, replicas int, hasContr
 	receipts, err := b.emails.Enqueue(ctx, settle.Message{})
 	require.NoError(t, err)
 	require.NoError(t, b.emails.Cancel(ctx, receipts[0].ID))
-	server := httptest.NewServer(b)
+	server := serveSignedIn(b)
 	t.Cleanup(server.Close)
 	b.url = server.URL + "/"
 	return b

@@ -4,7 +4,6 @@ package browser
 
 import (
 	"context"
-	"net/http/httptest"
 	"net/url"
 	"testing"
 	"time"
@@ -34,7 +33,7 @@ func TestPartitions_PassAxeAndFitNarrowScreens(t *testing.T) {
 	source := partitioned{new(settlemem.Broker).Queue("orders")}
 	rt := &settle.Runtime{}
 	rt.Handle(source, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
-	server := httptest.NewServer(settleui.New(rt, settleui.Options{}))
+	server := serveSignedIn(settleui.New(rt, settleui.Options{}))
 	defer server.Close()
 	for scheme, width := range map[string]int64{"dark": 360, "light": 1200} {
 		tab.emulate(scheme, width)

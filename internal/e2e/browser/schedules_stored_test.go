@@ -5,7 +5,6 @@ package browser
 import (
 	"fmt"
 	"log/slog"
-	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -44,7 +43,7 @@ func openCustomerSchedules(t *testing.T) (url string) {
 	a.Schedule("invoices", when, reports, report.Periodic(nil))
 	a.Schedule("cleanup", when, reports, report.Periodic(nil))
 	require.NoError(t, a.Scheduler.Pause(t.Context(), "invoices"))
-	server := httptest.NewServer(a.UI())
+	server := serveSignedIn(a.UI())
 	t.Cleanup(server.Close)
 	return server.URL + "?view=schedules"
 }

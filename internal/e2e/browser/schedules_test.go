@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -64,7 +63,7 @@ func openTenantSchedules(t *testing.T, tenants int) (url string) {
 	_, err = db.SQL().Exec("INSERT INTO schedules VALUES (?, '2020-01-01T00:00:00Z')", "retired-"+strings.Repeat("w", 40)+": @daily")
 	require.NoError(t, err)
 	startSchedules(t, db, scheduler)
-	server := httptest.NewServer(settleui.New(rt, settleui.Options{Title: "Shop", Tables: []sqlq.Browser{jobs}, Schedulers: []*schedule.Scheduler{scheduler}}))
+	server := serveSignedIn(settleui.New(rt, settleui.Options{Title: "Shop", Tables: []sqlq.Browser{jobs}, Schedulers: []*schedule.Scheduler{scheduler}}))
 	t.Cleanup(server.Close)
 	ctx, cancel := context.WithCancel(context.Background())
 	stopped := make(chan struct{})

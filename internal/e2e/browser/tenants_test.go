@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -76,7 +75,7 @@ func openTenants(t *testing.T, n int) (url string) {
 		}
 	}
 	require.NoError(t, table.Publish(ctx, jobs...))
-	server := httptest.NewServer(settleui.New(rt, settleui.Options{
+	server := serveSignedIn(settleui.New(rt, settleui.Options{
 		Title: "Shop", Tables: []sqlq.Browser{table},
 		MaySee: func(r *http.Request, f settleui.Field) bool {
 			return f == settleui.FieldProgress || !strings.HasPrefix(r.URL.Path, "/support/")
