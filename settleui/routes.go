@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/display"
@@ -66,6 +67,16 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request) {
 		header.Set("Allow", "GET, HEAD, POST")
 		h.refuse(w, r, http.StatusMethodNotAllowed, "Use GET to view and POST to make changes.")
 	}
+}
+
+// asBrowsersSend returns an origin in the spelling of the Origin header: in lower case, and without the
+// default port of its scheme.
+func asBrowsersSend(origin string) string {
+	origin = strings.ToLower(origin)
+	if strings.HasPrefix(origin, "https:") {
+		return strings.TrimSuffix(origin, ":443")
+	}
+	return strings.TrimSuffix(origin, ":80")
 }
 
 // crossOrigin explains why a POST was rejected. Over plain HTTP browsers send no Sec-Fetch-Site, so

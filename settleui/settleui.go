@@ -178,7 +178,7 @@ func newHandler(o Options) *handler {
 		h.options.Title = filepath.Base(os.Args[0])
 	}
 	for _, origin := range o.TrustedOrigins {
-		if err := h.origin.AddTrustedOrigin(origin); err != nil {
+		if err := h.origin.AddTrustedOrigin(asBrowsersSend(origin)); err != nil {
 			panic("settleui: Options.TrustedOrigins: " + err.Error())
 		}
 	}
