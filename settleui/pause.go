@@ -66,7 +66,7 @@ func (h *handler) pauseShared(r *http.Request, name, do string) error {
 	case until.IsZero():
 		return h.logChange(ctx, h.control().Pause(ctx, control.Exactly(name)), "queue paused in all processes from web UI", "queue", name)
 	}
-	return h.logChange(ctx, h.control().PauseUntil(ctx, control.Exactly(name), until), "queue paused in all processes from web UI", "queue", name, "until", until)
+	return h.logChange(ctx, h.control().ReplacePause(ctx, control.Exactly(name), until), "queue paused in all processes from web UI", "queue", name, "until", until)
 }
 
 // pauseEnd returns the end of the pause that the form asks for, or zero if it has none.

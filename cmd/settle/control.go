@@ -294,7 +294,7 @@ func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
 		}
 		q.Paused = true
 		q.PausedUntil = until
-		return s.applyControl(q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, control.Exactly(q.Name), until) })
+		return s.applyControl(q, "paused "+pauseText(q), func() error { return ctl.ReplacePause(ctx, control.Exactly(q.Name), until) })
 	})
 }
 

@@ -130,7 +130,7 @@ func TestPause_AppliesToAllProcessesAndSurvivesRestarts(t *testing.T) {
 
 			require.NoError(t, b.Pause(t.Context()))
 			until := time.Now().Add(time.Second)
-			require.NoError(t, f.ctl.PauseUntil(t.Context(), "jobs", until))
+			require.NoError(t, f.ctl.ReplacePause(t.Context(), "jobs", until))
 			f.finished()
 			assert.False(t, time.Now().Before(until), "the pause ended early")
 			f.await("the shared pause to end", func() bool { return !b.Status().SharedPause })

@@ -21,11 +21,8 @@ func NameOf(source settle.Source) string { return source.Place().ControlName() }
 
 // absorb adds the pause, the limits and their defaults of other. The longer pause and the lower limit apply.
 func (q *queueState) absorb(other queueState) {
-	if other.Paused && !q.Paused {
-		q.Paused = true
-		q.Until = other.Until
-	} else if other.Paused && q.Until != 0 && (other.Until == 0 || other.Until > q.Until) {
-		q.Until = other.Until
+	if other.Paused {
+		q.extendPause(other.Until)
 	}
 	for _, l := range other.Limits {
 		i, found := q.find(By(l.By), string(l.Key))

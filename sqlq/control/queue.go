@@ -80,6 +80,18 @@ type storedLimit struct {
 
 func (q *queueState) pausedAt(now int64) bool { return q.Paused && (q.Until == 0 || now < q.Until) }
 
+func (q *queueState) setPause(until int64) {
+	q.Paused = true
+	q.Until = until
+}
+
+// extendPause is like setPause, but keeps a pause that ends later.
+func (q *queueState) extendPause(until int64) {
+	if !q.Paused || q.Until != 0 && (until == 0 || until > q.Until) {
+		q.setPause(until)
+	}
+}
+
 // removeEndedPause removes a pause that has run out, and reports whether there was one.
 func (q *queueState) removeEndedPause(now int64) bool {
 	if !q.Paused || q.pausedAt(now) {
@@ -196,18 +208,30 @@ func (c *Control) Pause(ctx context.Context, queue string) error {
 }
 
 // PauseUntil is like [Control.Pause], but the pause ends at the given time by the database's clock.
-// It replaces any earlier pause. The zero time means until Resume; a past time is an error.
+// It never shortens a pause: if the queue is already paused for longer, or until Resume, it changes
+// nothing and returns nil. The zero time means until Resume; a past time is an error.
 func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time) error {
+	return c.pause(ctx, queue, until, (*queueState).extendPause)
+}
+
+// ReplacePause is like [Control.PauseUntil], but the given time replaces the end of an existing pause,
+// even if it is earlier. It is for operators: the settle command and the web UI call it.
+func (c *Control) ReplacePause(ctx context.Context, queue string, until time.Time) error {
+	return c.pause(ctx, queue, until, (*queueState).setPause)
+}
+
+// pause validates the end of a pause, and passes it to apply in the form of queueState.Until.
+func (c *Control) pause(ctx context.Context, queue string, until time.Time, apply func(q *queueState, until int64)) error {
+	called := time.Now() // a slow database must not turn a short pause into an error
 	return c.changeNamed(ctx, queue, func(q *queueState) error {
-		q.Paused = true
-		q.Until = 0
-		if until.IsZero() {
-			return nil
-		}
-		if until.Before(time.Now()) {
+		switch {
+		case until.IsZero():
+			apply(q, 0)
+		case until.Before(called):
 			return c.store.Reject("until", until.Format(time.RFC3339)+" is in the past", "pass a future time, or resume the queue")
+		default:
+			apply(q, until.UnixMicro())
 		}
-		q.Until = until.UnixMicro()
 		return nil
 	})
 }

@@ -201,6 +201,8 @@ func (w *workload) change(to history.Limit) {
 	switch {
 	case to.Paused:
 		require.NoError(w.t, ctl.Pause(ctx, queue))
+		// A handler that backs off must not end the pause.
+		require.NoError(w.t, ctl.PauseUntil(ctx, queue, time.Now().Add(time.Second)))
 	case w.limit.Paused:
 		require.NoError(w.t, ctl.Resume(ctx, queue))
 	case to != history.Limit{}:
