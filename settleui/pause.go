@@ -74,6 +74,8 @@ func pauseEnd(r *http.Request) (time.Time, error) {
 	until := r.PostFormValue("until")
 	length := r.PostFormValue("for")
 	switch {
+	case until != "" && length != "":
+		return time.Time{}, errors.New("nothing was changed: the pause has both a length and an end; clear the end, or choose \"until resumed\" as the length")
 	case until != "":
 		end, err := time.Parse("2006-01-02T15:04", until)
 		if err != nil || !end.After(time.Now()) {
