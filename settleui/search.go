@@ -32,7 +32,7 @@ type searchPage struct {
 	Errs       []error
 
 	Next    string // the address that continues a search that stopped early
-	Scanned int    // rows, on this page
+	Scanned int    // rows, in the longest scan of this page
 
 	ByMessageID    string    // the address that continues a search which has only looked up a row id
 	MissingIndexes []string  // of the lists, without repeats
@@ -198,7 +198,7 @@ func (h *handler) searchLists(ctx context.Context, search address, queues []queu
 func (p *searchPage) add(lists []matches) {
 	var paths []string
 	for _, m := range lists {
-		p.Scanned += m.scanned
+		p.Scanned = max(p.Scanned, m.scanned) // the lists read overlapping rows, so a sum would repeat them
 		paths = search.MergePaths(paths, m.similarPaths)
 		if len(m.Rows) > 0 {
 			p.Lists = append(p.Lists, m)

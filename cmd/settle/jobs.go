@@ -350,7 +350,8 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 		}
 		listed++
 	}
-	scanned := 0
+	// The sections read overlapping rows, so a sum would repeat them. scanned is that of the longest scan.
+	scanned, inSection := 0, 0
 	began := time.Now()
 	step := cmp.Or(s.searchStep, barAfter)
 	hasAdvised := false
@@ -393,12 +394,14 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 			}
 		}
 		listed += len(page.Jobs)
-		scanned += page.Scanned
+		inSection += page.Scanned
+		scanned = max(scanned, inSection)
 		q.hint.add(page)
 		query.After = page.Next
 		switch next := q.prefix + page.Next; {
 		case page.Next == "":
 			sections = sections[1:]
+			inSection = 0
 		case page.Stopped && pages.timeout > 0 && time.Since(began) >= pages.timeout:
 			return "", pages.stopped(scanned, next, page.MissingIndex)
 		case limit > 0 && listed == limit:
