@@ -24,6 +24,9 @@ type limitInput struct {
 	Confirmed string // a key whose outer spaces the operator has confirmed
 }
 
+// limitLabels are the labels of the form's fields.
+var limitLabels = limitinput.Names{By: `"Applies to"`, Key: `"Only this value"`, Concurrency: `"Concurrency"`, Rate: `"Rate per second"`, Burst: `"Burst"`}
+
 var errOuterSpaces = errors.New("nothing was changed: the value has outer spaces")
 
 func inputOf(l control.Limit) limitInput {
@@ -102,7 +105,7 @@ func (h *handler) setLimit(ctx context.Context, at address, in limitInput) error
 	}
 	err = h.control().SetLimit(ctx, control.Exactly(at.Queue), l)
 	if _, invalid := errors.AsType[*settle.ConfigError](err); invalid {
-		return inputError{fmt.Errorf("the limit was not set: %w", err)}
+		return inputError{fmt.Errorf("the limit was not set: %w", limitLabels.Reword(err))}
 	}
 	err = h.logChange(ctx, err, "limit set from web UI", "queue", at.Queue, "by", string(l.By), "key", l.Key,
 		"concurrency", l.Concurrency, "rate", l.Rate, "burst", l.Burst)

@@ -76,6 +76,8 @@ func newLimitOf(cmd *cli.Command) (control.Limit, limitinput.Amounts, error) {
 	return l, amounts, err
 }
 
+var limitFlags = limitinput.Names{By: "-by", Key: "-key", Concurrency: "-concurrency", Rate: "-rate", Burst: "-burst"}
+
 // limitsSet is `settle limits set`.
 func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 	l, amounts, err := newLimitOf(cmd)
@@ -101,7 +103,7 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 		} else {
 			q.Limits = append(q.Limits, l)
 		}
-		return s.applyControl(q, done, func() error { return ctl.SetLimit(ctx, control.Exactly(q.Name), l) })
+		return s.applyControl(q, done, func() error { return limitFlags.Reword(ctl.SetLimit(ctx, control.Exactly(q.Name), l)) })
 	})
 }
 

@@ -149,7 +149,7 @@ func (l *Limit) invalid() (setting, reason, fix string) {
 	case !isHeader && l.By != ByQueue && l.By != ByKey && l.By != ByType:
 		return "By", fmt.Sprintf("unknown field %.100q", string(l.By)), `use "key", "type" or "header:NAME", or leave it empty for the whole queue`
 	case isHeader && (header == "" || len(header) > maxKeyLength):
-		return "By", fmt.Sprintf("the header name is empty or longer than %d bytes", maxKeyLength), `name a header, such as "header:tenant"`
+		return "By", fmt.Sprintf("the header name is empty or longer than %d bytes", maxKeyLength), `name a header, such as "tenant"`
 	case l.By == ByQueue && l.Key != "":
 		return "Key", "it is set without By", "set By to the field that has this value"
 	case len(l.Key) > maxKeyLength:
