@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
@@ -17,10 +16,7 @@ import (
 
 // This file finds and reads the queues of a broker, for `settle status` and `settle ui`.
 
-const (
-	parallelReads = 8
-	rediscoverAge = 30 * time.Second // how long the UI keeps its list of queues
-)
+const parallelReads = 8
 
 // brokerQueue is a queue on a broker, and the result of reading it.
 type brokerQueue struct {
@@ -175,34 +171,6 @@ func topicsOf(p settle.Place) []string {
 		return []string{p.Queue}
 	}
 	return strings.Split(p.Queue, ",")
-}
-
-// brokerWatch keeps the UI's list of queues, so that no page waits for discovery.
-type brokerWatch struct {
-	mu     sync.Mutex // guards the fields below
-	queues []control.Watched
-	err    error
-}
-
-// set replaces the list. After an error, it also keeps the queues that were found earlier.
-func (w *brokerWatch) set(queues []brokerQueue, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.err = err
-	if err == nil {
-		w.queues = nil
-	}
-	for _, q := range queues {
-		if !slices.ContainsFunc(w.queues, func(kept control.Watched) bool { return kept.Source.Name() == q.Source.Name() }) {
-			w.queues = append(w.queues, q.Watched)
-		}
-	}
-}
-
-func (w *brokerWatch) list(context.Context) ([]control.Watched, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return slices.Clone(w.queues), w.err
 }
 
 // brokerFailure returns the error that makes the result of readBroker unreliable. A missing permission

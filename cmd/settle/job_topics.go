@@ -18,11 +18,12 @@ import (
 type jobTopics struct {
 	dead, retry, redrive string
 	ambiguity            error // set if the topics exist, but QUEUE.dead takes precedence
+	interrupted          bool  // a probe has failed, so the other fields may be incomplete
 }
 
 // findJobTopics returns the job topics of p, if its dead-letter topic is one of them. dead is that topic
 // if it is known. Otherwise the topics that exist decide, and QUEUE.dead takes precedence.
-func findJobTopics(ctx context.Context, b brokerServer, p settle.Place, dead string) jobTopics {
+func findJobTopics(ctx context.Context, b brokerServer, p settle.Place, dead string) (found jobTopics) {
 	own := ownDeadLetter(b, p)
 	if own == "" || dead != "" && dead != own {
 		return jobTopics{}
@@ -32,7 +33,10 @@ func findJobTopics(ctx context.Context, b brokerServer, p settle.Place, dead str
 	// probe reports neither result during an outage, which the command's own request then reports.
 	probe := func(topic string) (readable, absent bool) {
 		_, details, err := backlog.Read(ctx, b.source(settle.Place{Queue: topic, Subscription: p.Subscription}), "")
-		return err == nil && !details.Missing, details.Missing || isRejection(err)
+		readable = err == nil && !details.Missing
+		absent = details.Missing || isRejection(err)
+		found.interrupted = found.interrupted || !readable && !absent
+		return readable, absent
 	}
 	ifReadable := func(topic string) string {
 		if readable, _ := probe(topic); !readable {
@@ -41,16 +45,18 @@ func findJobTopics(ctx context.Context, b brokerServer, p settle.Place, dead str
 		return topic
 	}
 	if dead == "" && ifReadable(own) == "" {
-		return jobTopics{}
+		return found
 	}
 	if dead == "" && !isPattern(p) {
 		shared := topicsOf(p)[0] + deadSuffix
 		if _, absent := probe(shared); !absent {
-			return jobTopics{ambiguity: fmt.Errorf("the dead-letter topic is assumed to be %q, but %q also exists; to use it, name it in settle dead, or with -dead in depth and partitions", shared, own)}
+			found.ambiguity = fmt.Errorf("the dead-letter topic is assumed to be %q, but %q also exists; to use it, name it in settle dead, or with -dead in depth and partitions", shared, own)
+			return found
 		}
 	}
 	prefix := strings.TrimSuffix(own, "dead")
-	found := jobTopics{dead: own, retry: ifReadable(prefix + "retry")}
+	found.dead = own
+	found.retry = ifReadable(prefix + "retry")
 	if p.Broker == kindKafka {
 		found.redrive = ifReadable(prefix + "redrive")
 	}
@@ -66,7 +72,7 @@ func ownDeadLetter(b brokerServer, p settle.Place) string {
 }
 
 // source returns the source of p. On Pulsar it includes the retry topic. Kafka's retry and redrive topics
-// are reported as separate queues.
+// are separate queues, except in the web UI.
 func (j jobTopics) source(b brokerServer, p settle.Place) settle.DepthSource {
 	source := b.source(p)
 	if s, ok := source.(*pulsar.Subscription); ok {
