@@ -82,7 +82,7 @@ func (sub *Subscription) load() (busy int, breaker bool) {
 func (sub *Subscription) countSettled(d *Delivery, err error) {
 	if sub.gate != nil {
 		s := &d.state
-		sub.gate.Count(gate.Settled{Type: d.Type, Action: uint8(s.verdict.Action), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
+		sub.gate.Count(gate.Settled{Type: d.Type, Action: uint8(d.countedAction()), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
 	}
 }
 

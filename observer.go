@@ -38,6 +38,9 @@ type Settled struct {
 	Verdict  Verdict       // the settlement that was requested
 	Duration time.Duration // the handler's run time; zero if it was not called
 	Err      error         // why the settlement failed, or nil
+	// Discarded reports that Verdict is a dead letter that nothing keeps, because of [NoDeadLetter].
+	// Count it as a drop.
+	Discarded bool
 }
 
 // combineObservers guards each observer against panics and returns them as one, or nil if there are

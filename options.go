@@ -37,8 +37,9 @@ type Options struct {
 	// table. The default is the source's own: that of a broker's Jobs, or NAME.dead in a table with a
 	// Group column. A RabbitMQ queue with a known dead-letter exchange uses that exchange.
 	//
-	// Without any destination, MaxAttempts fails the start, and a message that the handler dead-letters
-	// stays in its queue, parked and reported. Set [NoDeadLetter] to discard such messages instead.
+	// Without any of these, MaxAttempts fails the start. If the handler dead-letters a message, a
+	// source that may declare its topology creates the dead-letter queue of Jobs. On any other source, the
+	// message stays in its queue, parked and reported. Set [NoDeadLetter] to discard such messages instead.
 	DeadLetter string
 	// MaxParked is how many deliveries may be parked in addition to Prefetch. A delivery is parked
 	// when the server rejects its settlement, which is then retried with exponential backoff.

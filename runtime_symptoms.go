@@ -393,6 +393,7 @@ func (sub *Subscription) watchSettlements(batch []Settlement) {
 		}
 		d := one.Delivery
 		s := symptom.Setback{Kind: symptom.Unsettled, Type: d.Type, ID: d.ID, Err: one.Err, Key: messageKey(d)}
+		s.NoDeadLetter = errors.Is(one.Err, ErrNoDeadLetter)
 		if retryableRejection(one.Err) != nil {
 			s.Delay = parkBackoff(d.state.settleFailures + 1)
 		}

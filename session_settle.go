@@ -200,10 +200,11 @@ func (s *session) handleResults(batch []Settlement) {
 			}
 			tail = d
 		} else {
+			counted := d.countedAction()
 			s.resolve(d, err)
 			done++
 			if err == nil {
-				counts[batch[i].Verdict.Action]++
+				counts[counted]++
 				if after := s.settleOutages[batch[i].Verdict.Action].Ends(); after > 0 {
 					s.sub.logger.Info("settlements recovered", "verdict", batch[i].Verdict.Action.String(), "after", after)
 				}

@@ -136,6 +136,14 @@ type Registration struct {
 	MaxCrashes      int           // the crash limit; 0 means none; see Traits.StoreCrashes
 	Lanes           bool          // Options.Lane is set, so the handlers rely on the order of delivery
 
+	// FallbackDeadLetter names the queue for dead letters that have no other destination; see
+	// [FallbackDeadLetterSource]. The session creates it when it settles the first of them. It is set only in
+	// Open, and never together with DeadLetter or NoDeadLetter.
+	FallbackDeadLetter string
+	// FallbackExists is set with FallbackDeadLetter. The session calls it when it has found or created that
+	// queue, so that tools show the dead letters. It does not block.
+	FallbackExists func()
+
 	// Done is closed when the subscription has ended permanently. A pause or a reconnect does not close
 	// it. It is nil outside a [Runtime].
 	Done <-chan struct{}
@@ -268,6 +276,9 @@ type Traits struct {
 	// AttemptUnknown means that Delivery.Attempt is always 0. Such a source must reject
 	// MaxAttempts.
 	AttemptUnknown bool
+	// ServerDeadLetters, if set, reports whether the server may keep a message that is dead-lettered with
+	// Registration.NoDeadLetter. Otherwise such a message counts as a drop. It must not block.
+	ServerDeadLetters func() bool
 	// Events lists the session's custom events by name, see [Event]. Each function validates an
 	// event's arguments and must be safe for concurrent use. If Events is nil, the session never
 	// gets an ActionEvent.
@@ -463,7 +474,7 @@ func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
 func (sub *Subscription) Source() Source { return sub.source }
 
 // DeadLetter returns the name of the dead-letter queue, or "" if there is none. Package deadletter lists
-// its messages.
+// its messages. A queue that the source creates at first use is returned once it is known to exist.
 func (sub *Subscription) DeadLetter() string {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()

@@ -242,6 +242,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 		reg.Notify = sink.notify
 		reg.Withdraw = (*Delivery).withdraw
 		reg.AttemptLimit = sub.expectedAttemptLimit
+		sub.offerFallback(&reg)
 		c, err := openBounded(ctx, sub.source, reg)
 		if err == nil {
 			s := newSession(sub, c)

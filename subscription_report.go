@@ -174,7 +174,7 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 		ctx = context.Background()
 	}
 	if sub.observer != nil {
-		sub.observer.Settled(ctx, Settled{Source: sub.name, Delivery: d, Verdict: v, Duration: d.state.duration, Err: err})
+		sub.observer.Settled(ctx, Settled{Source: sub.name, Delivery: d, Verdict: v, Duration: d.state.duration, Err: err, Discarded: d.discards()})
 	}
 	var level slog.Level
 	var text, hint string

@@ -55,7 +55,8 @@ type Status struct {
 	TooManyLimitedKeys bool
 }
 
-// Counts holds the number of settled deliveries of a subscription, by verdict.
+// Counts holds the number of settled deliveries of a subscription, by verdict. A dead letter that
+// [NoDeadLetter] discards counts as a drop.
 type Counts struct {
 	Ack, Drop, Retry, DeadLetter, Release int64
 	Failed                                int64 // not settled; the broker redelivers them

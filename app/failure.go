@@ -22,7 +22,8 @@ type Failure struct {
 	Err error
 	// Stack is the stack trace of a panic, and nil for any other failure.
 	Stack []byte
-	// DeadLettered reports that the message has moved to its dead-letter queue, and will not be retried.
+	// DeadLettered reports that the message will not be retried. It has moved to its dead-letter queue,
+	// or [settle.NoDeadLetter] has discarded it.
 	DeadLettered bool
 }
 

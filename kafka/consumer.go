@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 )
 
 // consumer is one session of a Subscription: one membership of the group, with its own client. It
@@ -25,7 +26,8 @@ type consumer struct {
 	topics          map[string]*topicInfo
 	maxUncommitted  int
 	client          *kgo.Client
-	checkpointTopic string // empty if the session writes no checkpoints
+	fallback        *brokerjobs.Fallback // nil without Registration.FallbackDeadLetter
+	checkpointTopic string               // empty if the session writes no checkpoints
 
 	ctx        context.Context // of the client and the goroutines; ends in Close
 	cancel     context.CancelFunc
@@ -84,6 +86,7 @@ func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topi
 		memory: waitingMemory{limit: cmp.Or(s.MaxWaitingBytes, defaultMaxWaitingBytes)},
 	}
 	c.memory.retryTopic = s.RetryTopic
+	c.fallback = brokerjobs.NewFallback(&c.reg, c.createFallback)
 	if limit, ok := s.Broker.client.OptValue(kgo.BrokerMaxWriteBytes).(int32); ok {
 		c.commitLimit = min(c.commitLimit, int(limit)/2)
 	}
@@ -137,7 +140,7 @@ func (c *consumer) Traits() settle.Traits {
 		Ordered: ordered, KeepsPosition: ordered, Sequential: true, UntilClose: true,
 		StoreCrashes: c.storeCrashes,
 	}
-	if c.reg.DeadLetter != "" || c.source.RetryTopic != "" {
+	if c.deadLetterTopic() != "" || c.source.RetryTopic != "" {
 		t.Settlers = 2                                   // one can wait for a copy while the other applies acks
 		t.MaxHeld = max(c.reg.Prefetch, c.reg.MaxParked) // unconfirmed copies do not take the capacity of other records
 	}

@@ -102,7 +102,7 @@ func (d *delivery) retryCopy(state progress) *kgo.Record {
 // deadCopy returns the dead letter of d, with at most causeLimit bytes of the cause. It has no counts,
 // so a redrive starts with the first attempt, and it does not expire.
 func (d *delivery) deadCopy(cause error, causeLimit int) *kgo.Record {
-	r := d.copyTo(d.owner.reg.DeadLetter, func(name string) bool {
+	r := d.copyTo(d.owner.deadLetterTopic(), func(name string) bool {
 		switch name {
 		case settle.HeaderDeadCause, settle.HeaderDeadAttempt, settle.HeaderDeadSource, settle.HeaderDeadAt, settle.HeaderExpires:
 			return true

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -47,7 +48,7 @@ func (p *pendingCopy) isRetry() bool { return p.verdict.Action != settle.ActionD
 
 // newCopy returns the copy that a verdict needs. The caller holds mu.
 func (c *consumer) newCopy(d *delivery, v settle.Verdict, state progress) *pendingCopy {
-	p := &pendingCopy{delivery: d, verdict: v, state: state, topic: c.reg.DeadLetter, started: time.Now(), done: make(chan struct{})}
+	p := &pendingCopy{delivery: d, verdict: v, state: state, topic: c.deadLetterTopic(), started: time.Now(), done: make(chan struct{})}
 	if p.isRetry() {
 		p.topic = c.source.RetryTopic
 	}
@@ -75,9 +76,30 @@ func (c *consumer) startCopies(copies []*pendingCopy) (patience time.Duration) {
 
 // sendCopies publishes copies to one topic until they are confirmed or rejected, or the session closes.
 func (c *consumer) sendCopies(copies []*pendingCopy) {
-	b := c.source.Broker
-	timer := time.AfterFunc(b.config.OperationTimeout, func() { c.stallCopies(copies) })
+	timer := time.AfterFunc(c.source.Broker.config.OperationTimeout, func() { c.stallCopies(copies) })
 	defer timer.Stop()
+	errs := c.produceCopies(copies)
+
+	c.mu.Lock()
+	for i, p := range copies {
+		p.err = c.applyCopy(p, errs[i])
+		p.finished = true
+	}
+	c.afterSettle()
+	c.unlock()
+	for _, p := range copies {
+		close(p.done)
+	}
+}
+
+// produceCopies returns the result of publishing each of the copies, which have one topic.
+func (c *consumer) produceCopies(copies []*pendingCopy) []error {
+	if c.fallback != nil && !copies[0].isRetry() {
+		if err := c.fallback.Provide(c.ctx); err != nil {
+			return slices.Repeat([]error{err}, len(copies))
+		}
+	}
+	b := c.source.Broker
 	records := make([]*kgo.Record, len(copies))
 	for i, p := range copies {
 		if p.isRetry() {
@@ -97,17 +119,7 @@ func (c *consumer) sendCopies(copies []*pendingCopy) {
 			errs[i] = b.produce(c.ctx, []*kgo.Record{p.delivery.deadCopy(cause, shortCause)})[0]
 		}
 	}
-
-	c.mu.Lock()
-	for i, p := range copies {
-		p.err = c.applyCopy(p, errs[i])
-		p.finished = true
-	}
-	c.afterSettle()
-	c.unlock()
-	for _, p := range copies {
-		close(p.done)
-	}
+	return errs
 }
 
 // stallCopies lets a rebalance proceed without copies that are still unconfirmed.

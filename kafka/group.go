@@ -72,6 +72,9 @@ func (c *consumer) join(ctx context.Context) (err error) {
 	for _, run := range []func(){c.runFetches, c.runCommits, c.runFence, c.runWatcher} {
 		c.goroutines.Go(run)
 	}
+	if c.fallback != nil {
+		c.goroutines.Go(c.findFallback)
+	}
 	if c.checkpointTopic != "" {
 		c.goroutines.Go(c.runCheckpoints)
 	}

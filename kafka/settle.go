@@ -90,7 +90,7 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 	case opRelease:
 		d.release()
 	case opDeadLetter:
-		if needsCopy = c.reg.DeadLetter != ""; !needsCopy {
+		if needsCopy = c.deadLetterTopic() != ""; !needsCopy {
 			p.setState(d.entry, entryStalled) // so that a rebalance does not wait for it
 			s.Err = settle.ErrNoDeadLetter
 		}

@@ -46,8 +46,9 @@ const (
 // monitors overstate the backlog. Use [Subscription.Depth] instead, or set RetryTopic.
 //
 // Options.DeadLetter names the dead-letter topic, which must exist unless CreateTopics is set. Without
-// it, a record that the handler dead-letters stays in the ledger, and Options.MaxAttempts fails the start.
-// Set [settle.NoDeadLetter] to drop such records.
+// it, Options.MaxAttempts fails the start. A record that the handler dead-letters then goes to
+// [Subscription.DeadLetterName] with CreateTopics, and otherwise stays in the ledger. Set
+// [settle.NoDeadLetter] to drop such records.
 type Subscription struct {
 	// Broker is required.
 	Broker *Broker

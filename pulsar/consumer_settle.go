@@ -52,7 +52,7 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	s := settleCalls.Get().(*settleCall)
 	defer s.recycle()
 	s.batch = batch
-	c.claim(s)
+	c.claim(s, c.provideFallback(ctx, batch))
 	c.resetCrashes(ctx, batch)
 	c.redeliver(s.failed)
 	for _, i := range s.released {
@@ -68,8 +68,9 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	}
 }
 
-// claim claims every delivery of the batch and sorts them by the operation that they need.
-func (c *consumer) claim(s *settleCall) {
+// claim claims every delivery of the batch and sorts them by the operation that they need. noTopic
+// is the result of provideFallback.
+func (c *consumer) claim(s *settleCall, noTopic error) {
 	c.tracker.mu.Lock()
 	defer c.tracker.mu.Unlock()
 	for i := range s.batch {
@@ -86,12 +87,15 @@ func (c *consumer) claim(s *settleCall) {
 		if b.Verdict.Action == settle.ActionRelease && d.isCopied() {
 			op = opAck // the copy is confirmed, and only the ack of the original failed
 		}
+		if op == opKeep && noTopic == nil {
+			op = opCopy
+		}
 		switch op {
 		case opAck:
 			s.ack(i)
 		case opKeep:
 			c.tracker.unclaim(d)
-			b.Err = settle.ErrNoDeadLetter
+			b.Err = noTopic
 		case opCopy:
 			s.copies = append(s.copies, i)
 		case opNack:

@@ -130,7 +130,7 @@ func (k *copier) send(ctx context.Context, s *settleCall, h *copyGroup) {
 // sender returns the sender for the copy of settlement i.
 func (k *copier) sender(s *settleCall, i int) *sender {
 	if s.batch[i].Verdict.Action == settle.ActionDeadLetter {
-		return k.c.broker.copySender(k.c.set.deadLetter)
+		return k.c.broker.copySender(k.c.deadLetterTopic())
 	}
 	return k.c.broker.copySender(cmp.Or(k.c.set.retryTopic, s.delivery(i).from.copyTopic))
 }

@@ -34,9 +34,9 @@
 // acknowledged. The broker keeps attempt counts in memory and resets them when the last consumer
 // disconnects. Set CountedCopies on the subscription to store the count in the message instead.
 //
-// The result of [Broker.Jobs] has its own dead-letter topic by default. On a subscription without one,
-// a message that the handler dead-letters stays unacknowledged and is reported. [settle.NoDeadLetter]
-// drops it instead, and is the default with Broadcast.
+// The result of [Broker.Jobs] has its own dead-letter topic by default. Another subscription creates
+// that topic for its first dead letter. If it may not, the message stays unacknowledged and is reported.
+// [settle.NoDeadLetter] drops it instead, and is the default with Broadcast.
 //
 // By default a retry waits for its delay in the process. Set DurableDelays to store both the delay and
 // the count in the broker, as the day of retries of [settle.JobOptions] needs. Set RetryTopic to keep

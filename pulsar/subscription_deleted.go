@@ -83,14 +83,15 @@ func whenReady(ctx context.Context, timeout time.Duration, request func() error)
 // unused (subscriptionExpirationTimeMinutes).
 func (c *consumer) ensureDeadLetterSubscription(at *hostClients) {
 	s := c.set
-	if s.deadLetter == "" || s.NoDeadLetterSubscription {
+	topic := c.deadLetterTopic()
+	if topic == "" || s.NoDeadLetterSubscription {
 		return
 	}
-	there, err := s.Broker.subscribed(s.Broker.ctx, s.deadLetter, s.deadLetterSubscription())
+	there, err := s.Broker.subscribed(s.Broker.ctx, topic, s.deadLetterSubscription())
 	if isMissing(there, err) {
 		awaitChecks(s.Broker.ctx)
 	}
-	to := s.Broker.copySender(s.deadLetter)
+	to := s.Broker.copySender(topic)
 	if err == nil {
 		_, err = to.ready(s.Broker.ctx) // fails for a terminated topic; see sender.connect
 	}
@@ -99,9 +100,9 @@ func (c *consumer) ensureDeadLetterSubscription(at *hostClients) {
 	}
 	switch {
 	case err != nil:
-		c.logger.Debug("pulsar: dead-letter subscription check failed", "topic", s.deadLetter, "error", err)
+		c.logger.Debug("pulsar: dead-letter subscription check failed", "topic", topic, "error", err)
 	case !there:
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf(
-			"%s: dead-letter topic %q: subscription %q was deleted and has been recreated; dead letters may be lost", s.Name(), s.deadLetter, s.deadLetterSubscription())})
+			"%s: dead-letter topic %q: subscription %q was deleted and has been recreated; dead letters may be lost", s.Name(), topic, s.deadLetterSubscription())})
 	}
 }

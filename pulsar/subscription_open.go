@@ -119,6 +119,9 @@ func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, err
 	}
 	c.stalls.reporter = symptom.NewReporter(ctx)
 	s.Broker.startCall(func() { c.watchPartitions(partitionsFirst, partitionsEvery) })
+	if c.fallback != nil {
+		s.Broker.startCall(c.resumeFallback)
+	}
 	if s.Broadcast {
 		s.Broker.start(c.watchGaps)
 	}

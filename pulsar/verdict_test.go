@@ -111,6 +111,7 @@ func TestSubscription_KeepsDeadLetterWithoutDestination(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			s := &Subscription{Broker: v.broker(), Topic: v.topic(0, subscriptionName), SubscriptionName: subscriptionName, Type: kind}
+			s.NoDeadLetterSubscription = true // so it gets no topic at first use
 			publish(t, s, invalidOrder, validOrder)
 			j := newJournal()
 			r := run(t, j, s, ackOrder, settle.Options{})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 )
 
 // shortTimeout bounds waits that should end quickly, such as the clean-up after a failed Open.
@@ -82,6 +83,9 @@ func newConsumer(s *settings, ch *channel) *consumer {
 		policiesRead: make(chan struct{}),
 	}
 	c.window.init(s, ch.server)
+	c.policy.fallbackQueue = s.reg.FallbackDeadLetter
+	c.copies.fallback = brokerjobs.NewFallback(&s.reg, s.declareFallback)
+	c.traits.ServerDeadLetters = c.serverMayKeep
 	c.traits.UntilClose = c.ordered
 	if s.isQuorum() || c.recv.typeUnknown {
 		c.traits.Stranded = c.stranded

@@ -71,6 +71,9 @@ func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) 
 	if err := o.inspect(ctx); err != nil {
 		return nil, err
 	}
+	if err := o.findFallback(ctx); err != nil {
+		return nil, err
+	}
 	ch, err := o.decl.channel(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", o.name(), err)

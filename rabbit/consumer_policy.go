@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"cmp"
 	"slices"
 	"sync/atomic"
 
@@ -22,7 +23,7 @@ const (
 	frameRequeue              // basic.reject with requeue: a failure, which a quorum queue counts
 	frameRelease              // basic.nack with requeue: no failure; from 4.3 on not counted
 	frameCopy                 // publish a copy, and basic.ack after its confirm
-	frameKeep                 // no frame: a dead letter without a destination stays unsettled
+	frameKeep                 // no frame: a dead letter without a destination, unless the session can declare one
 )
 
 // policy holds the facts about a queue that decide how verdicts are applied. Each session has its
@@ -40,6 +41,7 @@ type policy struct {
 	maxAttempts    int          // MaxAttempts; 0: no limit
 	before43       bool         // a quorum queue of this server counts every return
 	deadLetter     string       // the dead-letter queue; empty if none
+	fallbackQueue  string       // takes the dead letters of frameKeep, see consumer_fallback.go; may be empty
 	delay          Delay        // nil if delays are spent in the process
 	route          route        // where the server sends rejected messages
 	declaresRoute  bool         // see settings.declaresRoute
@@ -120,10 +122,13 @@ func (p *policy) releasesByCopy(d *delivery) bool {
 	return p.inCrashQueue || (p.countsReturns() || p.nearLimit(d)) && !rejected || p.wouldDrop(frameRelease, &d.native)
 }
 
+// deadLetterQueue returns the queue that takes the copies of dead letters.
+func (p *policy) deadLetterQueue() string { return cmp.Or(p.deadLetter, p.fallbackQueue) }
+
 // copy returns the copy for a verdict whose frame is frameCopy.
 func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 	if v.Action == settle.ActionDeadLetter {
-		out := outgoing{key: p.deadLetter, mandatory: true, msg: p.dead(&d.native, d.Attempt, v.Cause)}
+		out := outgoing{key: p.deadLetterQueue(), mandatory: true, msg: p.dead(&d.native, d.Attempt, v.Cause)}
 		if p.quorum.Load() {
 			// A quorum queue keeps every message on disk; the queue the copy goes to may be a classic one.
 			out.msg.DeliveryMode = amqp.Persistent

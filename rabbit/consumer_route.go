@@ -11,7 +11,8 @@ import (
 
 // This file handles the dead letters of a subscription without a dead-letter queue. A basic.reject
 // destroys the message unless the queue has a dead-letter route. So the session rejects a dead letter
-// only if it knows of such a route, or with settle.NoDeadLetter. Otherwise the message stays.
+// only if it knows of such a route, or with settle.NoDeadLetter. Otherwise the message goes to the
+// queue of consumer_fallback.go, or stays.
 
 // noDeadLetterHint names the option for a route that the client cannot see.
 const noDeadLetterHint = "if the queue has a dead-letter exchange from a policy, or such messages may be dropped, " +
@@ -28,6 +29,12 @@ func (p *policy) hasRoute() bool {
 
 // mayReject reports whether a message may be left to the server's dead-lettering.
 func (p *policy) mayReject() bool { return p.noDeadLetter || p.hasRoute() }
+
+// serverMayKeep implements Traits.ServerDeadLetters. Only the management API can rule out the exchange
+// of a policy. A broadcast queue has NoDeadLetter by default, so that option does not hint at one.
+func (c *consumer) serverMayKeep() bool {
+	return c.policy.hasRoute() || c.policy.shown.Load() == nil && !c.settings.queueSettings.exclusive
+}
 
 // checkDestination rejects an attempt or delivery limit that would leave its messages with no destination. It
 // ignores the management API, whose availability must not decide a start.
@@ -81,7 +88,7 @@ func (d *declarer) missingTarget(ctx context.Context, route *DeadLetterRoute) (t
 
 // keepDeadLetters parks the deliveries of s.toKeep. Those that approach the consumer timeout are
 // released instead, and reach a handler again.
-func (c *consumer) keepDeadLetters(ctx context.Context, s *settleCall) {
+func (c *consumer) keepDeadLetters(ctx context.Context, s *settleCall, why *settle.RefusedError) {
 	var releases []settle.Settlement
 	var released []int
 	for _, i := range s.toKeep {
@@ -94,13 +101,13 @@ func (c *consumer) keepDeadLetters(ctx context.Context, s *settleCall) {
 			releases = append(releases, settle.Settlement{Delivery: &d.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}})
 			released = append(released, i)
 		}
-		c.leaveUnsettled(s, i, settle.ErrNoDeadLetter)
+		c.leaveUnsettled(s, i, why)
 	}
 	if len(releases) == 0 {
 		return
 	}
 	c.settleOwn(ctx, releases)
-	putOff := *settle.ErrNoDeadLetter.(*settle.RefusedError)
+	putOff := *why
 	putOff.PutOff = true
 	for j, i := range released {
 		if s.batch[i].Err = releases[j].Err; releases[j].Err == nil {

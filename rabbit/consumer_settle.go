@@ -78,7 +78,7 @@ func (c *consumer) settleOwn(ctx context.Context, batch []settle.Settlement) {
 	c.writeFrames(s)
 	c.chain.settling.RUnlock()
 	if len(s.toKeep) > 0 {
-		c.keepDeadLetters(ctx, s)
+		c.useFallback(ctx, s)
 	}
 	if len(s.toCopy) > 0 {
 		if s.snoozes {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 )
 
 // This file publishes the copies of one Settle call. copy_failure.go handles those that fail.
@@ -21,9 +22,10 @@ const copyTimeout = 10 * time.Second
 type copyState struct {
 	publisher     copyPublisher
 	targets       *copyTargets
-	usesWaitQueue bool        // see delay_keepalive.go
-	blocked       atomic.Bool // NoticeBlocked was reported, and NoticeUnblocked not yet
-	releaseFailed atomic.Bool // the copy of a released delivery failed during the stop
+	fallback      *brokerjobs.Fallback // may be nil
+	usesWaitQueue bool                 // see delay_keepalive.go
+	blocked       atomic.Bool          // NoticeBlocked was reported, and NoticeUnblocked not yet
+	releaseFailed atomic.Bool          // the copy of a released delivery failed during the stop
 }
 
 // publishCopies publishes the copies of s.toCopy together. It adds each delivery whose copy is
@@ -129,7 +131,7 @@ func (c *consumer) leaveUnsettled(s *settleCall, i int, why error) {
 // dead-lettered.
 func (c *consumer) copyWithFewerHeaders(ctx context.Context, v settle.Verdict, d *delivery, why error) error {
 	for _, o := range c.policy.smallerCopies(v, d) {
-		if o.key == c.policy.deadLetter && !o.mandatory {
+		if o.key == c.policy.deadLetterQueue() && !o.mandatory {
 			// The server would silently drop this copy if the queue were missing.
 			if err := c.copies.targets.deadLetter(ctx); err != nil {
 				return err

@@ -67,7 +67,7 @@ func (f *copyTargets) ensure(ctx context.Context, name string, v settle.Verdict)
 	if waits {
 		err = at.queue(ctx, w.waitQueue(s.queue, v.Delay))
 	} else {
-		err = s.ensureDeadLetter(ctx, at)
+		err = s.forDeadLetters().ensureDeadLetter(ctx, at)
 	}
 	if err != nil {
 		return undeclared(name, err)
@@ -81,9 +81,10 @@ func (f *copyTargets) ensure(ctx context.Context, name string, v settle.Verdict)
 
 // deadLetter checks that the dead-letter queue exists, and declares it with DeclareTopology.
 func (f *copyTargets) deadLetter(ctx context.Context) error {
-	at := f.settings.sideDeclarer()
+	s := f.settings.forDeadLetters()
+	at := s.sideDeclarer()
 	defer at.close()
-	return undeclared(f.settings.reg.DeadLetter, f.settings.ensureDeadLetter(ctx, at))
+	return undeclared(s.reg.DeadLetter, s.ensureDeadLetter(ctx, at))
 }
 
 // undeclared turns a rejected declaration into a RefusedError. That affects only the messages for

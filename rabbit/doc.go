@@ -149,7 +149,8 @@
 //
 // Without Options.DeadLetter, a dead letter is rejected to the queue's dead-letter exchange. That
 // exchange must be known, from the queue's arguments or from the management API, and must exist.
-// Otherwise the message stays unacknowledged and is reported. After a third of the consumer timeout, and
+// Otherwise a source with DeclareTopology or UseExisting declares "<queue>.dead" for its first dead
+// letter. On any other source, the message stays unacknowledged and is reported. After a third of the consumer timeout, and
 // at a stop, it is requeued and handled again. Options.MaxParked limits how many such messages a
 // subscription holds while others continue. On an auto-delete queue, the prefetch does.
 //

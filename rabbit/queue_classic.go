@@ -15,7 +15,8 @@ import (
 // the message to the end of the queue with the count in a header, and acknowledges the original
 // after the confirm. Without it, a retry is an uncounted requeue. Options.DeadLetter names the
 // queue that dead letters are republished to. Without it, a dead letter goes to the queue's dead-letter
-// exchange, or stays in the queue if none is known; see [settle.NoDeadLetter].
+// exchange. If none is known, it goes to [ClassicQueue.FallbackDeadLetter] or stays in the queue; see
+// [settle.NoDeadLetter].
 //
 // The server counts no crashes, so a message that kills the process is redelivered indefinitely. Set
 // Options.MaxCrashes to bound that.

@@ -29,5 +29,7 @@ func (q *QuorumQueue) DefaultDeadLetter() string {
 	if !q.jobs || q.Settings.DeadLetter != nil {
 		return ""
 	}
-	return q.Queue + ".dead"
+	return q.Queue + deadSuffix
 }
+
+const deadSuffix = ".dead"

@@ -21,7 +21,8 @@ import (
 // original is acknowledged. If crashes exceed the limit that DeclareTopology set, the server moves
 // the message there itself, at least once. With Options.MaxCrashes, crashes spend no attempts, and a
 // retry is republished as on a [ClassicQueue]. Without Options.DeadLetter, a dead letter goes to the
-// queue's dead-letter exchange, or stays in the queue if none is known.
+// queue's dead-letter exchange. If none is known, it goes to [QuorumQueue.FallbackDeadLetter] or stays
+// in the queue.
 //
 // If the queue has no known dead-letter exchange, a message that keeps returning is republished, so
 // that the server's delivery limit cannot drop it. [settle.NoDeadLetter] leaves both dead letters and

@@ -280,6 +280,9 @@ func (c *consumer) Settle(_ context.Context, batch []settle.Settlement) {
 	q.mu.Unlock()
 	if len(dead) > 0 {
 		to := q.broker.Queue(c.registration.DeadLetter)
+		if c.registration.FallbackDeadLetter != "" {
+			c.registration.FallbackExists()
+		}
 		for _, m := range dead {
 			to.add(m, 0)
 		}

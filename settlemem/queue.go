@@ -87,6 +87,18 @@ func (q *Queue) DefaultDeadLetter() string {
 	return ""
 }
 
+// FallbackDeadLetter implements [settle.FallbackDeadLetterSource]. It returns "<queue>.dead", or else the
+// fallback of the imitated source, which may be "".
+func (q *Queue) FallbackDeadLetter() string {
+	if q.imitated == nil {
+		return q.name + ".dead"
+	}
+	if own, ok := q.imitated.(settle.FallbackDeadLetterSource); ok && own.FallbackDeadLetter() != q.name {
+		return own.FallbackDeadLetter()
+	}
+	return ""
+}
+
 // Check implements [settle.Source]. It rejects MaxAttempts without a dead-letter queue, a DeadLetter that
 // names the queue itself, and any options that the imitated source rejects.
 func (q *Queue) Check(r settle.Registration) error {
@@ -122,6 +134,12 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consume
 	}
 	if err := q.Check(r); err != nil {
 		return nil, err
+	}
+	if r.FallbackDeadLetter != "" {
+		r.DeadLetter = r.FallbackDeadLetter
+		if q.broker.has(r.DeadLetter) {
+			r.FallbackExists()
+		}
 	}
 	c := &consumer{queue: q, registration: r}
 	c.unsettled.next = &c.unsettled

@@ -83,6 +83,13 @@ func (b *Broker) Queue(name string) *Queue {
 	return q
 }
 
+// has reports whether the named queue has been created.
+func (b *Broker) has(name string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.queues[name] != nil
+}
+
 // Sever simulates a lost connection for every open session. Unsettled messages are requeued with an
 // attempt spent, and their settlements fail with settle.ErrSessionLost.
 func (b *Broker) Sever() {

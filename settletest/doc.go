@@ -71,7 +71,8 @@
 // original unsettled and return a [*settle.RefusedError].
 //
 // Do the same, with [settle.ErrNoDeadLetter], for a dead letter that has no destination. Drop it only with
-// Registration.NoDeadLetter. [RuleDeadLetterNowhere] and [RuleCapNowhere] test this.
+// Registration.NoDeadLetter. [RuleDeadLetterNowhere] and [RuleCapNowhere] test this. A source that may create
+// a dead-letter queue at first use also implements [settle.FallbackDeadLetterSource].
 //
 // [RuleRefusedDeadLetter] and [RuleRefusedRetry] end the session after a rejected copy, and then look
 // for the message. They need Queue.Refuse, and use Queue.Sever to imitate a crash. No other rule checks

@@ -78,7 +78,7 @@ func (h *history) add(now time.Time, s settle.Settled) {
 		in.retried++
 	case s.Verdict.Action == settle.ActionSnooze:
 		in.snoozed++
-	case s.Verdict.Action == settle.ActionDeadLetter:
+	case s.Verdict.Action == settle.ActionDeadLetter && !s.Discarded:
 		in.failed++
 	default:
 		in.handled++

@@ -20,6 +20,9 @@ type Setback struct {
 	Key uint64
 	// Blocks reports that later messages wait until Delay has passed, so one setback is enough.
 	Blocks bool
+	// NoDeadLetter reports that the message is Unsettled because it has no dead-letter queue. That never
+	// passes by itself, so it is reported immediately.
+	NoDeadLetter bool
 }
 
 // episode is a series of setbacks of one kind, for a job type or for one message.
@@ -198,6 +201,9 @@ func (t Thresholds) rateOf(kind Kind) float64 {
 
 // lasts reports whether e is too long and too frequent to be occasional.
 func (e *episode) lasts(limits Thresholds, now time.Time) bool {
+	if e.latest.NoDeadLetter {
+		return true
+	}
 	if now.Sub(e.first) < limits.grace() { // completions may yet outweigh it
 		return false
 	}
@@ -218,7 +224,13 @@ var episodeTexts = map[Kind]string{
 	Unhandled:   "The router has had no handler for %s for %v.",
 }
 
+const noDeadLetterText = "Dead letters%s stay in their queue, because the subscription has no dead-letter queue. " +
+	"The queue stops when they accumulate. Set Options.DeadLetter to a queue, or to settle.NoDeadLetter to drop them."
+
 func (e *episode) describe(who string, now time.Time) string {
+	if e.latest.NoDeadLetter {
+		return fmt.Sprintf(noDeadLetterText, ofType(e.latest.Type))
+	}
 	text := fmt.Sprintf(episodeTexts[e.latest.Kind], who+ofType(e.latest.Type), Elapsed(e.since, now))
 	if e.latest.Blocks {
 		text += " A failing message blocks its key or partition."

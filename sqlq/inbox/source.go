@@ -86,6 +86,14 @@ func (s *checkedSource) DefaultDeadLetter() string {
 	return ""
 }
 
+// FallbackDeadLetter implements [settle.FallbackDeadLetterSource].
+func (s *checkedSource) FallbackDeadLetter() string {
+	if own, ok := s.Source.(settle.FallbackDeadLetterSource); ok {
+		return own.FallbackDeadLetter()
+	}
+	return ""
+}
+
 // Check implements [settle.Source].
 func (s *checkedSource) Check(r settle.Registration) error {
 	r.Timeout = s.timeout
