@@ -44,6 +44,9 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 		if errors.Is(why, ErrPermitLost) {
 			return decision{verdict: d.interrupted(why)}
 		}
+		if d.StartsOnce() && d.leaseLoss() != nil {
+			return decision{verdict: d.interrupted(d.leaseLoss())}
+		}
 		if w.sub.drainExpired.Load() {
 			return decision{verdict: d.interrupted(o.Cause())}
 		}
@@ -249,7 +252,7 @@ func (sub *Subscription) overLimitVerdict(d *Delivery) Verdict {
 	cause := ErrTooManyAttempts
 	if why := sub.history.get(d).settleErr; why != nil {
 		cause = fmt.Errorf("%w; %w", cause, why)
-	} else if d.Attempt == 2 && d.startsOnce() {
+	} else if d.Attempt == 2 && d.claimIsItsStart() {
 		cause = fmt.Errorf("%w; %w", cause, ErrInterrupted)
 	}
 	return Verdict{Action: ActionDeadLetter, Cause: cause}

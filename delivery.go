@@ -135,6 +135,7 @@ type deliveryState struct {
 	predecided     bool     // the verdict was set on receipt; the handler is skipped
 	lanePanicked   bool     // Options.Lane panicked with verdict.Cause; the handler is skipped
 	crashSlot      bool     // it holds one of processSlots
+	lostRunNoted   bool     // see noteLostRun; guarded by lostRuns.mu
 	unfinished     bool     // the drain ended before the handler or the settlement
 }
 

@@ -121,6 +121,7 @@ func (e *noticeSink) notify(n Notice) {
 		return // handleLoss reports it
 	case n.Kind == NoticeLeaseLost && n.Delivery != nil:
 		n.Err = wrapAs(ErrLeaseLost, n.Err)
+		e.sub.noteLostRun(n.Delivery)
 		n.Delivery.endContext(n.Err)
 	case n.Kind == NoticeCancelled && n.Delivery != nil:
 		n.Err = wrapAs(ErrCancelled, n.Err)

@@ -29,9 +29,9 @@ type Options struct {
 	// message that arrives with a higher attempt number is dead-lettered without reaching the
 	// handler. The default of 0 means no limit. A job type's job.MaxAttempts replaces it.
 	//
-	// In a queue table with a lease, a limit of 1 means one start: after a crash, or if a shutdown
-	// cancels the handler, the message is dead-lettered with [ErrInterrupted]. A transactional handler
-	// runs again instead, and a broker can always redeliver.
+	// A limit of 1 means one start: if a shutdown cancels the handler, the message is dead-lettered
+	// with [ErrInterrupted]. A transactional handler runs again instead. In a queue table with a lease,
+	// that also holds after a crash. On a broker, a crash or a lost connection can repeat the message.
 	MaxAttempts int
 	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a topic, or a group in a queue
 	// table. The default is the source's own: that of a broker's Jobs, or NAME.dead in a table with a

@@ -81,10 +81,14 @@ func (s *session) endParking() {
 	}
 }
 
+// errNotApplied is the result of a verdict that a release replaces.
+var errNotApplied = errors.New("settle: the verdict was rejected")
+
 // releaseRejected releases d, or the group that starts with d, in place of its rejected verdict.
 func (s *session) releaseRejected(d *Delivery) {
 	for one := d; one != nil; one = one.state.next {
 		if !one.hasUsedItsStart() { // otherwise its verdict gets a last try
+			s.sub.updateLostRuns(one, errNotApplied)
 			one.state.verdict = Verdict{Action: ActionRelease, Cause: one.state.verdict.Cause}
 		}
 	}

@@ -211,6 +211,7 @@ func (s *session) lose(err error) {
 // abandon closes a lost session. Held, parked and queued deliveries are resolved with the session's
 // error. The deliveries of running handlers are resolved when those return.
 func (s *session) abandon() error {
+	s.noteLostCalls()
 	s.waitReceivers()
 	s.endHoldsAfter(time.Time{})
 	s.endParking()

@@ -61,8 +61,10 @@ func TestDrain_OutcomeAfterDeadline(t *testing.T) {
 				<-ctx.Done()
 				return c.outcome
 			}
-			withRuntime(t, Traits{}, Options{MaxAttempts: 1, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
-				f.session(1).incoming <- deliveries("a")
+			withRuntime(t, Traits{}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+				last := deliveries("a")
+				last[0].Attempt = 2
+				f.session(1).incoming <- last
 				synctest.Wait()
 				begin := time.Now()
 				assert.NoError(t, r.stop())

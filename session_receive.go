@@ -122,7 +122,7 @@ func (s *session) accept(got []*Delivery, capacity int) {
 			w.predecided = true
 			w.verdict = crashVerdict(d)
 			s.sub.rt.execution.board.NoteCrashed(d.Type)
-		case d.Crashes > 0 && d.startsOnce():
+		case d.Crashes > 0 && d.claimIsItsStart(), s.sub.lostRuns.has(d):
 			w.predecided = true
 			w.verdict = Verdict{Action: ActionDeadLetter, Cause: ErrInterrupted}
 		case s.sub.arrivedOverLimit(d):

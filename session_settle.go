@@ -294,6 +294,7 @@ func (s *session) resolve(d *Delivery, err error) {
 		s.sub.survivals.noteLoss(s.epoch.Add(d.state.received))
 	}
 	s.sub.recordHistory(d, err)
+	s.sub.updateLostRuns(d, err)
 	s.sub.countSettled(d, err)
 	s.sub.observeSettled(d, err)
 	d.freePermit()

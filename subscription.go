@@ -68,6 +68,7 @@ type Subscription struct {
 
 	rejections rejectionLog
 	history    retryHistory
+	lostRuns   lostRuns
 	survivals  survivals
 	watch      symptom.Queue
 	depthDue   time.Time // when watchSymptoms may read the backlog again

@@ -412,7 +412,7 @@ func (w *worker) takeOver() []*Delivery {
 		d.state.unfinished = true
 		switch {
 		case d.state.predecided:
-		case d.handlerOverdue() && !d.startsOnce(): // it would hang in the next process too
+		case d.handlerOverdue() && !d.StartsOnce(): // it would hang in the next process too
 			s := d.state.sess
 			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, d.age(), w.sub.attemptLimit(d), s.traits)
 			d.state.verdict = made.verdict

@@ -110,6 +110,7 @@ func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Me
 	if m.Unique.Key != "" {
 		m.Unique.Key = t.UniqueKey(m.Unique.Key)
 	}
+	t.markOneAttempt(&m)
 	return m, nil
 }
 

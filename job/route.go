@@ -36,11 +36,12 @@ func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) set
 func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Delivery) settle.Outcome {
 	d.SetJobPolicy(&r.marker)
 	limit := r.limitAttempts(d)
-	once := limit == 1 && d.Attempt <= 2 && !r.takesTx && record.HasLease(d.Native)
+	once := limit == 1 && !r.takesTx
 	var spent error
 	if once {
 		spent = r.startOnce(d)
-	} else if limit > 0 && d.Attempt > limit { // the last attempt crashed
+	}
+	if spent == nil && limit > 0 && d.Attempt > limit { // the last attempt crashed
 		spent = settle.ErrTooManyAttempts
 	}
 	if spent != nil {

@@ -299,16 +299,15 @@ func TestRevocation_CancelledHandlerSpendsNoAttempt(t *testing.T) {
 	c := newCluster(t)
 	s := c.subscription(2)
 	s.RebalanceTimeout = 6 * time.Second
-	c.fill(s.Topic, 0, 0, 1)
-	c.fill(s.Topic, 1, 0, 1)
+	c.fillSecondAttempts(s)
 	slow := newGate()
 	defer slow.open()
-	options := settle.Options{Workers: 2, MaxAttempts: 1, DeadLetter: c.topic(1)}
+	options := settle.Options{Workers: 2, MaxAttempts: 2, DeadLetter: c.topic(1)}
 	first := c.serve(s, options, slow.acknowledge)
 	first.awaitCalls(2)
 	second := c.serve(s, options, acknowledge)
 	second.awaitSettled(1)
-	assert.Equal(t, 1, second.deliveries()[0].Attempt)
+	assert.Equal(t, 2, second.deliveries()[0].Attempt)
 	assert.Empty(t, c.records(options.DeadLetter))
 	assert.ErrorIs(t, context.Cause(first.awaitNotice(settle.NoticeLeaseLost, "").Delivery.Context()), settle.ErrLeaseLost)
 }

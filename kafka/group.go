@@ -247,6 +247,7 @@ func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][
 	if !c.awaitHandlers(parts, timeout*2/3) {
 		c.cancelHandlers(parts)
 		c.awaitHandlers(parts, min(cancelGrace, timeout/12))
+		c.deadLetterStarted(parts, timeout/12)
 	}
 	givesUp := func(p *partition) bool { return p.phase != phaseOwned }
 	c.rescueDeleted(ctx, givesUp)

@@ -19,8 +19,7 @@ func TestRevocation_CancelledBatchSpendsNoAttemptOnAnyPartition(t *testing.T) {
 	s := c.subscription(2)
 	dead := c.topic(1)
 	s.RebalanceTimeout = 6 * time.Second
-	c.fill(s.Topic, 0, 0, 1)
-	c.fill(s.Topic, 1, 0, 1)
+	c.fillSecondAttempts(s)
 	var batches events
 	rt := &settle.Runtime{Logger: discard}
 	rt.HandleBatch(&s, func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
@@ -30,7 +29,7 @@ func TestRevocation_CancelledBatchSpendsNoAttemptOnAnyPartition(t *testing.T) {
 		batches.add("started")
 		<-ctx.Done()
 		return slices.Repeat([]settle.Outcome{settle.Retry(ctx.Err())}, 2)
-	}, settle.Options{Workers: 1, BatchSize: 2, BatchWait: time.Hour, MaxAttempts: 1, DeadLetter: dead})
+	}, settle.Options{Workers: 1, BatchSize: 2, BatchWait: time.Hour, MaxAttempts: 2, DeadLetter: dead})
 	c.runUntilCleanup(rt.Run)
 	batches.await(c, 1)
 

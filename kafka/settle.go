@@ -78,8 +78,10 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 	p.setState(d.entry, entryRunning)
 	p.setCrashes(d.entry, d.crashes)
 	state = d.entry.progress
-	succeeded := v.Action == settle.ActionAck || v.Action == settle.ActionDrop
-	if !succeeded && (p.phase == phaseExpired || d.failedWithBatch(v)) { // the handler was cancelled, so its failure does not count
+	// If a rebalance has cancelled the handler, its failure does not count, and the next owner gets the
+	// record. A record that starts only once must not reach that owner.
+	stands := v.Action == settle.ActionAck || v.Action == settle.ActionDrop || v.Action == settle.ActionDeadLetter && d.StartsOnce()
+	if !stands && (p.phase == phaseExpired || d.failedWithBatch(v)) {
 		d.release()
 		s.Err = errRevoked
 		return state, false

@@ -59,7 +59,7 @@ func TestRejectedMessage_DoesNotBlockOthers(t *testing.T) {
 					handled[d.ID]++
 					assert.Equal(t, 1, d.Attempt, "it costs no attempt")
 					return settle.Ack()
-				}, settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
+				}, settle.Options{MaxAttempts: 2, DeadLetter: "dead"})
 				for i := range 20 {
 					require.NoError(t, queue.Publish(t.Context(), settle.Message{ID: strconv.Itoa(i)}))
 				}

@@ -23,5 +23,6 @@ func HasLease(native any) bool {
 	return ok && l.HasLease()
 }
 
-// SyncClaim calls the method of a Native value for which [HasLease] is true.
-func SyncClaim(native any) bool { return native.(Leased).SyncClaim() }
+// SyncClaim calls the method of a Native value for which [HasLease] is true. It returns true for any other,
+// which has no stored claim.
+func SyncClaim(native any) bool { return !HasLease(native) || native.(Leased).SyncClaim() }

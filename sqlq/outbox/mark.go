@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	jobrecord "github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -70,7 +69,7 @@ func (b *Box) Middleware() settle.Middleware {
 					b.markAfter(ctx, id, d, endedDone, nil)
 				case a == settle.ActionDrop:
 					b.markAfter(ctx, id, d, endedDropped, o.Cause())
-				case a == settle.ActionDeadLetter, d.Final && (!interrupted(ctx) || a != settle.ActionSnooze && startsOnce(d)):
+				case a == settle.ActionDeadLetter, d.Final && (!interrupted(ctx) || a != settle.ActionSnooze && d.StartsOnce()):
 					b.markAfter(ctx, id, d, endedDead, o.Cause())
 				}
 			}()
@@ -90,9 +89,6 @@ func interrupted(ctx context.Context) bool {
 	cause := context.Cause(ctx)
 	return cause != nil && !errors.Is(cause, settle.ErrTimeout) && !errors.Is(cause, context.DeadlineExceeded)
 }
-
-// startsOnce reports whether an interruption dead-letters a final attempt. A resent copy would start it again.
-func startsOnce(d *settle.Delivery) bool { return d.Attempt == 1 && jobrecord.HasLease(d.Native) }
 
 // A mark is what a delivery needs to read and write the mark of its record.
 type mark struct {
