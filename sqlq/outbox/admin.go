@@ -179,7 +179,7 @@ func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 // purgePosition is where a purge continues. The zero value is the beginning.
 type purgePosition struct {
 	purgepass.Pass
-	after [5]any // for each finishedSet, the id of the last record that could not be deleted
+	after [6]any // for each finishedSet, the id of the last record that could not be deleted
 }
 
 // purgeFrom deletes the finished records after a position, and advances it. withReceipts also deletes
@@ -199,7 +199,7 @@ func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, withReceip
 		}
 	}
 	ends := []finishedSet{{t.side, schema.RoleRetryAfter, t.in(":done"), &olderThan, marked}}
-	for _, end := range []string{":dropped", ":dead", ":expired"} {
+	for _, end := range []string{":dropped", ":dead", ":expired", ":sent"} {
 		ends = append(ends, finishedSet{t.side, schema.RoleRetryAfter, t.in(end), &olderThan, nil})
 	}
 	if !t.marksInSide {

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
 // This file saves the results of records in the database. If the database rejects a record's
@@ -89,8 +90,8 @@ func (s *session) settle(ctx context.Context, records []*record) (refused, left 
 	return refused, left, failed
 }
 
-// confirm marks the records that finish without a consumer: confirmed ones with OnConfirm, and
-// expired ones. This must precede the ack of their side table rows. It returns records without
+// confirm marks the records that finish without a consumer: confirmed ones with OnConfirm or with
+// one attempt, and expired ones. This must precede the ack of their side table rows. It returns records without
 // those that moved to the unsavedQueue because both tables rejected the mark.
 func (s *session) confirm(ctx context.Context, records []*record) []*record {
 	var todo []*record
@@ -238,13 +239,33 @@ func (s *session) unmarked(ctx context.Context, records []*record) (map[string]b
 // markRows marks records with one statement, and returns the number of new marks.
 func (s *session) markRows(ctx context.Context, records []*record) (int64, error) {
 	switch {
-	case s.Done == OnMark: // they have expired, and the broker may still have copies
-		return s.finishRows(ctx, records, ":expired")
+	case s.Done == OnMark:
+		return s.finishUnmarked(ctx, records)
 	case s.t.marksInSide:
 		return s.finishRows(ctx, records, ":done")
 	}
 	args := schema.Args{}
 	return s.Box.store.Write(ctx, s.t.markRecords(s.Box.db.Dialect, s.Box.among(s.t.records, "", idsOf(records), args)), args)
+}
+
+// finishUnmarked ends the sends of records that have expired, or that allow one attempt and are confirmed.
+// They get no mark, because a consumer would then skip the copy that the broker has.
+func (s *session) finishUnmarked(ctx context.Context, records []*record) (total int64, err error) {
+	byEnd := make(map[string][]*record)
+	for _, r := range records {
+		end := ":expired"
+		if r.entry.Verdict.Action == dispatch.Sent {
+			end = ":sent"
+		}
+		byEnd[end] = append(byEnd[end], r)
+	}
+	for end, some := range byEnd {
+		n, err := s.finishRows(ctx, some, end)
+		if total += n; err != nil {
+			return total, err
+		}
+	}
+	return total, nil
 }
 
 // finishRows sets the final state of records in the side table. It skips those that no longer wait.

@@ -29,11 +29,13 @@ const (
 	stateDead    = "dead"    // a consumer dead-lettered it; see the reason column
 	stateDropped = "dropped" // a consumer dropped it, which some brokers treat as a dead letter
 	stateExpired = "expired"
+	stateSent    = "sent" // with OnMark, the broker confirmed a job that allows one attempt
 )
 
 // stateParams lets every statement refer to a state as a parameter, such as :waiting.
 var stateParams = schema.Args{
 	"waiting": stateWaiting, "aside": stateAside, "done": stateDone, "dropped": stateDropped, "dead": stateDead, "expired": stateExpired,
+	"sent": stateSent,
 }
 
 // recordsTable describes the records table as a queue table. The To column takes the text role

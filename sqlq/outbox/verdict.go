@@ -3,8 +3,10 @@ package outbox
 import (
 	"errors"
 	"fmt"
+	"strconv"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
@@ -48,7 +50,7 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 		switch v := entry.Verdict; v.Action {
 		case dispatch.Sent:
 			r.verdict = settle.Verdict{Action: settle.ActionAck}
-			if s.Done == OnMark {
+			if s.Done == OnMark && !hasOneAttempt(&r.message) {
 				r.verdict = settle.Verdict{Action: settle.ActionRetry, Delay: s.pause(r.d.Attempt)}
 			}
 		case dispatch.DeadLetter:
@@ -65,6 +67,15 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 	}
 	s.reportFailures(records)
 	return records
+}
+
+// hasOneAttempt reports whether m is a job that allows one attempt. Such a job is never resent after its
+// confirm, because a copy that waits behind a backlog would start it again.
+func hasOneAttempt(m *settle.Message) bool {
+	if limit, err := strconv.Atoi(m.Headers.Get(typed.HeaderAttemptLimit)); err == nil && limit > 0 {
+		return limit == 1
+	}
+	return m.Type != "" && m.Headers.Get(typed.HeaderOneAttempt) == m.Type
 }
 
 // deadLetter sets the verdict of a record that is not sent again.
