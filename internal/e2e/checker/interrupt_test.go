@@ -24,7 +24,8 @@ func (c config) searchesCrashes() bool { return c.has(crashLimit) && !c.has(sing
 // interrupts reports whether the run has interruptSingleRun. Like other faults, it is left out of some runs.
 func (w *workload) interrupts() bool {
 	c := w.Config
-	possible := w.history.OneStart && (c.routed() || c.has(singleAttempt)) && !c.has(slowDatabase)
+	promised := w.history.OneStart || w.history.OneStartInDrain && c.has(brokers...) && !w.mustFinishHandovers()
+	possible := promised && (c.routed() || c.has(singleAttempt)) && !c.has(slowDatabase)
 	return possible && (c.has(crashLimit, singleAttempt) || w.chance(2))
 }
 

@@ -196,6 +196,7 @@ func (s setup) model() history.Model {
 		m.RunOnStart = true
 	}
 	m.OneStart = c.has(lease) && !c.has(handleTx, inboxTx)
+	m.OneStartInDrain = !c.has(lease, handleTx, inboxTx)
 	m.SlowRecovery = c.has(defaultTimes)
 	if c.has(defaultTimes) && c.has(lease) {
 		m.CoveredOutage = appLease / 2

@@ -220,6 +220,13 @@ var doctored = []struct {
 	},
 	{oneStartRule, "crash", Model{OneStart: true}, "put 1 %s; start 1; kill; down; run 1 p=2", "", "single"},
 	{oneStartRule, "deploy", Model{OneStart: true}, "put 1 single; start 1; return 1 o=retry interrupted; settled 1 o=%s; run 1 p=2", "snooze", "release"},
+	{oneStartRule, "deploy on a broker", Model{OneStartInDrain: true, Broker: true}, "put 1 single; start 1; kill; return 1 o=retry interrupted; settled 1 o=%s; down; dead 1 cut-short", "dead-letter", "release"},
+	{
+		oneStartRule, "redelivery after a deploy",
+		Model{OneStartInDrain: true, Broker: true},
+		"put 1 single; start 1; kill; return 1 o=retry interrupted; settled 1 o=dead-letter; down; %s run 1 p=2", "dead 1 cut-short; redrive 1;", "",
+	},
+	{oneStartRule, "only prefetched", Model{OneStartInDrain: true, Broker: true}, "put 1 single; %s kill; down; dead 1 cut-short", "start 1;", ""},
 	{oneStartRule, "redrive", Model{OneStart: true}, "put 1 single; start 1; kill; down; %s run 1 p=2", "dead 1 cut-short; redrive 1;", ""},
 	{oneStartRule, "last release", Model{OneStart: true}, "up p=2 %s; put 1 single; start 1; kill; down; run 1 p=2", "released", ""},
 	{oneStartRule, "no interruption", Model{OneStart: true}, "put 1 single; %s; down; dead 1 cut-short", "kill", "stop"},

@@ -8,6 +8,9 @@ type Model struct {
 	MaxCrashes  int
 	// OneStart means that a message with an attempt limit of 1 is dead-lettered after an interruption.
 	OneStart bool
+	// OneStartInDrain is the weaker promise of a source without leases: such a message is dead-lettered if
+	// a drain cancels its handler, and never unless it has started.
+	OneStartInDrain bool
 	// UnawareProcesses is how many more processes a message can kill before its first crash is noticed.
 	UnawareProcesses int
 	// BadDeploy means that the only faults are repeated kills of every process. MaxCrashes may then

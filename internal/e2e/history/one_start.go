@@ -12,6 +12,10 @@ import (
 // is dead-lettered as interrupted without a reason.
 func checkOneStart(h *History, report report) {
 	for _, m := range h.messages {
+		if h.OneStartInDrain && h.attemptLimit(m) == 1 {
+			h.checkOneStartInDrain(m, report)
+			continue
+		}
 		single := h.OneStart && h.attemptLimit(m) == 1
 		for _, at := range m.events {
 			if e := &h.Events[at]; e.Kind == Dead && e.causedBy(settle.ErrInterrupted) && (!single || !h.mayBeInterrupted(m, at)) {
@@ -29,6 +33,38 @@ func checkOneStart(h *History, report report) {
 			}
 		}
 	}
+}
+
+// checkOneStartInDrain applies the rule to a message that a crash or an outage may repeat.
+func (h *History) checkOneStartInDrain(m *message, report report) {
+	for _, at := range m.events {
+		if e := &h.Events[at]; e.Kind == Dead && e.causedBy(settle.ErrInterrupted) && (h.first(m, Start) > at || !h.mayBeInterrupted(m, at)) {
+			report(h.story(m, at), "message %d was dead-lettered as interrupted, but should have run", m.id)
+			break
+		}
+	}
+	for i, r := range m.runs {
+		switch settled := h.event(r.settled); {
+		case r.process.released, h.outcome(r) == Snooze:
+		case settled.Outcome == Release:
+			report(h.story(m, r.settled), "message %d was released after its only start", m.id)
+		case settled.Outcome == DeadLetter && settled.Err == "" && i+1 < len(m.runs):
+			if next := m.runs[i+1].start; h.first(m, Redrive) > next && !h.mayHaveCopy(r, next) {
+				report(h.story(m, next), "message %d started twice with an attempt limit of 1", m.id)
+			}
+		}
+	}
+}
+
+// mayHaveCopy reports whether the broker may deliver the message of r at a position, although r has
+// dead-lettered it. A drain whose deadline passes is recorded as the kill of its process, but that
+// process still closes its session. So a kill before the settlement is no excuse.
+func (h *History) mayHaveCopy(r *run, at int) bool {
+	process := h.Events[r.start].Process
+	return r.Relayed || h.DuplicatesRetries && r != r.runs[0] || slices.ContainsFunc(h.faults, func(f fault) bool {
+		drain := f.kind == Kill && f.process == process && f.from < r.returned && h.event(r.returned).Interrupted
+		return !drain && h.overlaps(f, r.published, at)
+	})
 }
 
 // mayBeInterrupted reports whether a fault or a cancelled handler precedes a position.
