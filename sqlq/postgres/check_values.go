@@ -43,19 +43,19 @@ func (dialect) Misfit(c schema.Column, text string) string {
 		return "takes JSON, but the value is not valid JSON"
 	case c.Charset == "":
 		return ""
-	case c.Bytes > 0 && len(text) > c.Bytes && compressedSize(text) > c.Bytes:
+	case c.Bytes > 0 && len(text) > c.Bytes && !mayCompressTo(text, c.Bytes):
 		return fmt.Sprintf("is in an index that holds at most %d bytes, but the value has %d", c.Bytes, len(text))
 	}
 	c.Bytes = 0
 	return c.Misfit(text, func(r rune) int { return dialect{}.Width(c, r) })
 }
 
-// compressedSize estimates a lower bound for the size of text in an index. A repeated sequence of
-// three or more bytes counts as three.
-func compressedSize(text string) int {
+// mayCompressTo reports whether a lower bound for the size of text in an index is within a limit. A
+// repeated sequence of three or more bytes counts as three. The time and memory depend only on the limit.
+func mayCompressTo(text string, limit int) bool {
 	n := 0
-	seen := make(map[string]int, len(text))
-	for i := 0; i < len(text); n++ {
+	seen := make(map[string]int)
+	for i := 0; i < len(text) && n <= limit; n++ {
 		if i+3 > len(text) {
 			i++
 			continue
@@ -73,7 +73,7 @@ func compressedSize(text string) int {
 		n += 2
 		i += length
 	}
-	return n
+	return n <= limit
 }
 
 // maxDigits is the most digits that a numeric can have before the decimal point.
