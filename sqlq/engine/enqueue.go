@@ -36,7 +36,8 @@ type returning struct {
 	once  *uniqueInserts
 }
 
-func newReturning(l *schema.Layout) (all *returning, err error) {
+func newReturning(in *inserts) (all *returning, err error) {
+	l := in.layout
 	d := schema.DialectOf(l)
 	all = &returning{}
 	for i, withID := range []bool{false, true} {
@@ -46,7 +47,7 @@ func newReturning(l *schema.Layout) (all *returning, err error) {
 			}
 		}
 	}
-	all.once, err = compileUniqueInserts(l, d.OnceReturning)
+	all.once, err = compileUniqueInserts(in, d.OnceReturning)
 	return all, err
 }
 

@@ -19,8 +19,9 @@ import (
 // [sqlq.ErrInFlight]. A nil error means that no matching job was left. Jobs are deleted in transactions
 // of up to 1,000, and the call can be repeated after any error.
 //
-// The unique key of a deleted job is free, but a key that is held for a period stays held; see
-// [Queue.ReleaseUnique]. A member of a batch keeps its count, and counts as cancelled if it was waiting.
+// The unique key of a deleted job is free, or goes back to the job that it has superseded. A key with
+// Unique.For stays held only if a handler has completed the job; see [Queue.ReleaseUnique].
+// A member of a batch keeps its count, and counts as cancelled if it was waiting.
 // The completion jobs of an unfinished batch count as [sqlq.JobWaiting], unless f.AsOf is set; see also
 // [sqlq.JobResult].OpenBatches.
 // If an outbox resends a job, its record is marked and emptied.

@@ -23,6 +23,7 @@ type inserts struct {
 	lacks     bool                    // an INSERT that reports no row has lost its message
 	uncounted bool                    // a trigger or rule may reroute rows, and they cannot be counted
 	guards    guards                  // of once
+	ownsHolds bool                    // see [schema.CanOwnHolds]; set with once
 
 	autocommits bool // see [Queue.mayAutocommit]
 
@@ -97,7 +98,8 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	if err != nil {
 		return nil, err
 	}
-	in := &inserts{layout: l, returning: sync.OnceValues(func() (*returning, error) { return newReturning(l) })}
+	in := &inserts{layout: l}
+	in.returning = sync.OnceValues(func() (*returning, error) { return newReturning(in) })
 	in.lacks = l.Counts() && !l.Reroutes
 	if in.fragility, err = schema.DialectOf(l).Fragility(ctx, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's constraints: %w", err))

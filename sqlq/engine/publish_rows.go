@@ -141,6 +141,9 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	if err := schema.CheckSize(m.Body, v.Headers); err != nil {
 		return v, err
 	}
+	if in.ownsHolds && v.Unique != nil && v.Unique.HoldFor > 0 {
+		l.OwnHold(&v, kept)
+	}
 	v.Payload = schema.DialectOf(l).Body(in.columns[schema.RolePayload], m.Body)
 	for _, part := range [...]struct {
 		what  string

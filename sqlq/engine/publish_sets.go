@@ -47,7 +47,7 @@ func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
 func (o *outgoing) size() int {
 	size := schema.RowOverhead + len(o.Group) + schema.SizeOf(o.ID, o.Key, o.Headers, o.Payload, o.Batch)
 	if o.Unique != nil {
-		size += len(o.Unique.Key)
+		size += len(o.Unique.Key) + schema.SizeOf(o.Unique.Headers)
 	}
 	return size
 }
@@ -111,7 +111,7 @@ func (in *inserts) setFor(s shape) *setInsert {
 		}
 	case s.kind == timedKey:
 		form.IDs = false
-		holds := inHoldGroup(d.CompileSet(l, schema.HoldRow(l), form))
+		holds := inHoldGroup(d.CompileSet(l, in.holdRow(), form))
 		set.Set = schema.JoinSets(holds, d.CompileSet(l, row, schema.SetForm{Guard: form.Guard, IDs: s.ids && !s.withID}))
 	case s.keyed:
 		set.Set = d.CompileSet(l, row.WithKey(l), form)

@@ -20,28 +20,37 @@ type uniqueInserts struct {
 
 // newUniqueInserts compiles the statements for unique keys. It returns nil if the table has no
 // column for them.
-func newUniqueInserts(l *schema.Layout) (*uniqueInserts, error) {
-	return compileUniqueInserts(l, schema.DialectOf(l).Once)
+func newUniqueInserts(in *inserts) (*uniqueInserts, error) {
+	return compileUniqueInserts(in, schema.DialectOf(in.layout).Once)
 }
 
-func compileUniqueInserts(l *schema.Layout, once schema.UniqueInsertFunc) (*uniqueInserts, error) {
+func compileUniqueInserts(in *inserts, once schema.UniqueInsertFunc) (*uniqueInserts, error) {
+	l := in.layout
 	if !l.Has(schema.RoleUnique) {
 		return nil, nil
 	}
 	all := &uniqueInserts{}
 	for i, withID := range []bool{false, true} {
 		var err error
-		if all.waiting[i], err = schema.CompileAll(l, schema.UniqueInsertSQL(l, once, newInsertion(l, withID, true), false)); err != nil {
+		if all.waiting[i], err = schema.CompileAll(l, once(l, newInsertion(l, withID, true).WithKey(l), nil)); err != nil {
 			return nil, err
 		}
 		if !schema.SupportsHolds(l) {
 			continue
 		}
-		if all.timed[i], err = schema.CompileAll(l, schema.UniqueInsertSQL(l, once, newInsertion(l, withID, true), true)); err != nil {
+		if all.timed[i], err = schema.CompileAll(l, once(l, newInsertion(l, withID, true), in.holdRow())); err != nil {
 			return nil, err
 		}
 	}
 	return all, nil
+}
+
+// holdRow returns the insertion of the row that holds a key for Unique.For.
+func (in *inserts) holdRow() *schema.Insertion {
+	if in.ownsHolds {
+		return schema.OwnedHoldRow(in.layout)
+	}
+	return schema.HoldRow(in.layout)
 }
 
 // key copies a message's unique key into its row's values.
@@ -103,7 +112,10 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts) error {
 			in.keyless = errors.New(reason)
 			return nil
 		}
-		if in.once, err = newUniqueInserts(l); err != nil {
+		if in.ownsHolds, err = schema.CanOwnHolds(ctx, db, l); err != nil {
+			return q.db.Dialect.Explain(q.name, fmt.Errorf("checking the constraints on column %q: %w", l.Headers, err))
+		}
+		if in.once, err = newUniqueInserts(in); err != nil {
 			return err
 		}
 		clearsSteps, err := mayClearSteps(ctx, db, l)

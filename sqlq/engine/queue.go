@@ -247,7 +247,7 @@ func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	in, err := q.prepare(ctx, q.db.DB, false)
+	in, err := q.prepare(ctx, q.db.DB, true)
 	if err != nil {
 		return "", err
 	}
@@ -255,7 +255,7 @@ func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 	out.Add("publish", in.plain[0][0])
 	out.Add("publish with an id", in.plain[1][0])
 	out.Add("publish what expires", in.plain[0][1])
-	once, err := newUniqueInserts(in.layout)
+	once, err := newUniqueInserts(in)
 	if err != nil {
 		return "", err
 	}

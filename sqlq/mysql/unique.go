@@ -158,9 +158,14 @@ func keyedInsert(l *schema.Layout, row, hold *schema.Insertion, more string) []s
 		later := dialect{}.Later(until, ":hold_for")
 		held := fmt.Sprintf("IF(%s, %s, %s)", exact, markerDuplicate, markerConflict)
 		key := l.In(schema.RoleUnique, ":unique")
-		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, markerFreed, held), fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
+		var own, ownIfOver string
+		if hold.Owner != "" {
+			own = fmt.Sprintf("%s = %s, ", hold.Owner, hold.OwnerValue())
+			ownIfOver = fmt.Sprintf("%s = IF(%s, %s, %[1]s), ", hold.Owner, over, hold.OwnerValue())
+		}
+		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, markerFreed, held), own+fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
 			insertIf("@settle_word IS NULL", hold, // the assignments run in order
-				fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(%s, %s, %[1]s), %[4]s = IF(%[2]s, %[5]s, IF(LAST_INSERT_ID(%[6]s) = 0, NULL, %[4]s))", unique, over, key, quote(until.Name), later, held)),
+				" ON DUPLICATE KEY UPDATE "+ownIfOver+fmt.Sprintf("%s = IF(%s, %s, %[1]s), %[4]s = IF(%[2]s, %[5]s, IF(LAST_INSERT_ID(%[6]s) = 0, NULL, %[4]s))", unique, over, key, quote(until.Name), later, held)),
 			insertIf(inserted, row, ""))
 	}
 	return []string{strings.Join(append(all, onceResult+more), ";\n")}

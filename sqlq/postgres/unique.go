@@ -62,10 +62,14 @@ func keyedInsert(l *schema.Layout, row, hold *schema.Insertion, withID bool) []s
 	into.Into += " AS t"
 	until := l.Q(schema.RoleRetryAfter)
 	over := fmt.Sprintf("t.%s <= %s", until, nowIn(l.Column(schema.RoleRetryAfter)))
-	return []string{fmt.Sprintf("WITH settle_held AS (%s %s DO UPDATE SET %s = excluded.%s WHERE %s RETURNING 1), settle_new AS (%s RETURNING %s) "+
+	renew := until + " = excluded." + until
+	if hold.Owner != "" {
+		renew += ", " + hold.Owner + " = excluded." + hold.Owner
+	}
+	return []string{fmt.Sprintf("WITH settle_held AS (%s %s DO UPDATE SET %s WHERE %s RETURNING 1), settle_new AS (%s RETURNING %s) "+
 		"SELECT CASE WHEN EXISTS (SELECT 1 FROM settle_new) THEN %d ELSE CAST('%s: ' || (SELECT count(*) FROM settle_new) AS bigint) END%s FROM settle_held "+
 		"UNION ALL SELECT %d%s FROM %s AS t WHERE %s AND NOT %s",
-		into.Row(), onKey(l), until, until, over, row.Select("FROM settle_held"), field, schema.OnceDone, insertSuppressed, newID,
+		into.Row(), onKey(l), renew, over, row.Select("FROM settle_held"), field, schema.OnceDone, insertSuppressed, newID,
 		schema.OnceThere, noID, l.Ref(), l.HasKey(":hold_group"), over)}
 }
 

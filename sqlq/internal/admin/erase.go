@@ -230,7 +230,10 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 	if err := e.keepCounts(ctx, tx, members); err != nil {
 		return nil, err
 	}
-	return outcomes, e.delete(ctx, tx, doomed)
+	if err := e.delete(ctx, tx, doomed); err != nil {
+		return nil, err
+	}
+	return outcomes, e.freeKeys(ctx, tx, rows, doomed)
 }
 
 // erasedRows holds rows by the text of their ids.
@@ -274,7 +277,13 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 	for _, c := range []struct {
 		role schema.Role
 		into any
-	}{{schema.RoleAttempt, &row.Attempt}, {schema.RoleGroup, &row.group}, {schema.RoleHeaders, &row.Headers}} {
+	}{
+		{schema.RoleAttempt, &row.Attempt},
+		{schema.RoleGroup, &row.group},
+		{schema.RoleHeaders, &row.Headers},
+		{schema.RoleUnique, &row.unique},
+		{schema.RoleFinalState, &row.final},
+	} {
 		if l.Has(c.role) {
 			fields = append(fields, l.Out(c.role, "t"))
 			dest = append(dest, c.into)

@@ -236,7 +236,11 @@ func (b *bulkChange) explainMissing(ctx context.Context, ex driver.Execer, ids [
 func (b *bulkChange) unfinishedAmong(ctx context.Context, ex driver.Execer, ids []any, lock bool) (all []*candidate, err error) {
 	l := b.l
 	db := b.q.db
-	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, "t"), b.statusFields(), schema.TableByID(l), l.Among("t"), schema.ListedRows(l))
+	key := "NULL"
+	if l.Has(schema.RoleUnique) {
+		key = l.Out(schema.RoleUnique, "t")
+	}
+	text := fmt.Sprintf("SELECT %s, %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, "t"), b.statusFields(), key, schema.TableByID(l), l.Among("t"), schema.ListedRows(l))
 	if lock {
 		text += " FOR UPDATE SKIP LOCKED"
 	}
@@ -247,7 +251,7 @@ func (b *bulkChange) unfinishedAmong(ctx context.Context, ex driver.Execer, ids 
 	err = ex.Batch(database.StatementContext(ctx, db), []driver.Step{{SQL: text, Args: args, ByID: true, Rows: func(rows driver.Rows) error {
 		for rows.Next() {
 			c := &candidate{}
-			if err := rows.Scan(&c.ID, &c.state, &c.Attempt); err != nil {
+			if err := rows.Scan(&c.ID, &c.state, &c.Attempt, &c.unique); err != nil {
 				return err
 			}
 			all = append(all, c)

@@ -40,7 +40,7 @@ func (c *setChanges) prepare(l *schema.Layout, one *changes, form sqlq.Form) (er
 	if one.taken == nil {
 		c.cancel = write("", cancelAssignments(l, form)...)
 	}
-	if one.runningKey != nil {
+	if one.addHold != nil {
 		c.runningKeys = find(fmt.Sprintf("%s AND %s IS NOT NULL", schema.MayRun(l, isLease(form)), l.Q(schema.RoleUnique)))
 	}
 	if one.ends != nil {
@@ -136,7 +136,7 @@ func (w setWrite) setPriority(ctx context.Context) (int64, error) {
 	return int64(len(same)) + n, err
 }
 
-// cancelAll needs further statements only for a running job with a unique key.
+// cancelAll needs further statements only for jobs with a unique key.
 func (w setWrite) cancelAll(ctx context.Context) (int64, error) {
 	w.setCancelled(w.vs)
 	runs := func(row *candidate) bool { return sqlq.State(row.state) == sqlq.StateInFlight }
@@ -148,12 +148,20 @@ func (w setWrite) cancelAll(ctx context.Context) (int64, error) {
 		for _, id := range running {
 			one := *w.vs
 			one.ID = id
-			if err := w.holdRunningKey(ctx, w.ex, one); err != nil {
+			if _, err := w.holdRunningKey(ctx, w.ex, one); err != nil {
 				return 0, err
 			}
 		}
 	}
-	return w.write(ctx, w.set.cancel)
+	n, err := w.write(ctx, w.set.cancel)
+	if err != nil {
+		return n, err
+	}
+	keys := make([]string, len(w.rows))
+	for i, row := range w.rows {
+		keys[i] = row.unique.String
+	}
+	return n, w.l.ReturnKeys(ctx, w.ex, w.l.GroupValue, keys...)
 }
 
 // dropEach runs the table's custom statements, which take one row.

@@ -80,8 +80,10 @@ type changes struct {
 	laterInPlace    *setting          // reschedules a FIFO row that waits in place; nil if the table cannot mark one
 	ends            *schema.Statement // finds a row that expires within :delay; nil without expiry
 
+	// uniqueKey selects a row's id, its unique key and whether it may be running; nil if no row has a predecessor.
+	uniqueKey *schema.Statement
 	// The statements of [messages.holdRunningKey]; nil if the table needs or stores no hold.
-	runningKey, hasHold, addHold, extendHold *schema.Statement
+	hasHold, addHold, extendHold *schema.Statement
 }
 
 // setting sets one column of a locked row.
@@ -127,8 +129,11 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 	default:
 		c.cancel = append(c.cancel, text("DELETE FROM %s WHERE %s", l.Ref(), this))
 	}
-	if _, locked := form.(sqlq.RowLock); !locked && schema.MarksPredecessors(l) && schema.StoresHolds(l) {
-		c.runningKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, ""), l.Out(schema.RoleUnique, ""), l.Ref(), this, schema.MayRun(l, isLease(form)))))
+	if _, locked := form.(sqlq.RowLock); !locked && schema.MarksPredecessors(l) && l.Has(schema.RoleRetryAfter) {
+		c.uniqueKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s, CASE WHEN %s THEN 1 ELSE 0 END FROM %s WHERE %s",
+			l.Out(schema.RoleID, ""), l.Out(schema.RoleUnique, ""), schema.MayRun(l, isLease(form)), l.Ref(), this)))
+	}
+	if c.uniqueKey != nil && schema.StoresHolds(l) {
 		c.hasHold = text("SELECT 1 FROM %s AS t WHERE %s", l.Ref(), l.HasKey(":hold_group"))
 		c.addHold = text("%s", schema.HoldRow(l).Row())
 		c.extendHold = text("%s", schema.ExtendHold(l))
@@ -203,10 +208,15 @@ func (q *Queue) cancelRow(id string) *alteration {
 		busy: func(s sqlq.State) bool { return s == sqlq.StateInFlight && q.table.FIFO },
 		make: func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
 			m.setCancelled(vs)
-			if err := m.holdRunningKey(ctx, ex, *vs); err != nil {
+			key, err := m.holdRunningKey(ctx, ex, *vs)
+			if err != nil {
 				return 0, err
 			}
-			return m.end(ctx, ex, vs)
+			n, err := m.end(ctx, ex, vs)
+			if err != nil || n == 0 {
+				return n, err
+			}
+			return n, m.l.ReturnKeys(ctx, ex, m.l.GroupValue, key)
 		},
 	}
 }
@@ -227,15 +237,23 @@ const cancelNoticeTime = 5 * time.Second
 
 // holdRunningKey keeps the next message with a row's unique key from starting while the row's
 // handler runs. The key itself becomes free, so that such a message is not lost as a duplicate.
-func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs schema.Values) error {
-	if m.runningKey == nil {
-		return nil
+// It returns the key, even if the row is not running.
+func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs schema.Values) (string, error) {
+	if m.uniqueKey == nil {
+		return "", nil
 	}
 	var key sql.NullString
-	if _, err := driver.QueryOne(ctx, ex, m.runningKey.SQL, m.runningKey.Args(&vs), &vs.ID, &key); err != nil || key.String == "" {
-		return err
+	var mayRun int64
+	_, err := driver.QueryOne(ctx, ex, m.uniqueKey.SQL, m.uniqueKey.Args(&vs), &vs.ID, &key, &mayRun)
+	if err != nil || key.String == "" || mayRun == 0 || m.addHold == nil {
+		return key.String, err
 	}
 	vs.Unique = schema.CancelHold(&m.q.table, key.String, vs.ID, cancelNoticeTime)
+	return key.String, m.writeCancelHold(ctx, ex, vs)
+}
+
+// writeCancelHold adds or extends the hold vs.Unique.
+func (m *messages) writeCancelHold(ctx context.Context, ex driver.Execer, vs schema.Values) error {
 	// An earlier message with the same id may have left a hold. MySQL would lock the gap of an absent one.
 	found, err := driver.QueryOne(ctx, ex, m.hasHold.SQL, m.hasHold.Args(&vs), new(int))
 	if err != nil {

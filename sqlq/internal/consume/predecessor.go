@@ -39,10 +39,15 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 		return rows
 	}
 	var unended map[string]predecessor
+	var ended []string
 	if err == nil {
-		unended, err = s.unendedPredecessors(ctx, rows)
+		unended, ended, err = s.predecessors(ctx, rows)
 	}
-	s.reportOrdering(err)
+	if err == nil {
+		s.reportOrdering(s.retire(ctx, rows, ended, unended))
+	} else {
+		s.reportOrdering(err)
+	}
 	var withheld []settle.Settlement
 	var blocked []string                                             // FIFO keys with a deferred row; with Table.Runs, later rows of theirs follow
 	rows = slices.DeleteFunc(slices.Clone(rows), func(r *row) bool { // a pinned connection shares the slice
@@ -98,8 +103,47 @@ func predecessorOf(unended map[string]predecessor, unique string) (p predecessor
 	return p, found
 }
 
-// unendedPredecessors returns the queue's predecessors by their keys.
-func (s *core) unendedPredecessors(ctx context.Context, claimed []*row) (map[string]predecessor, error) {
+// retire gives a [schema.RetiredKey] to the ended predecessors of the claimed rows that are about to start. If
+// that fails, it adds them to unended, so that only their successors are deferred.
+func (s *core) retire(ctx context.Context, claimed []*row, ended []string, unended map[string]predecessor) (err error) {
+	if len(ended) == 0 {
+		return nil
+	}
+	starting := make(map[string]bool) // by the prefix of their predecessors
+	for _, r := range claimed {
+		if _, waits := predecessorOf(unended, r.unique); !waits && r.unique != "" && !schema.IsPredecessorKey(r.unique) {
+			starting[schema.PredecessorPrefix(r.unique)] = true
+		}
+	}
+	ended = slices.DeleteFunc(ended, func(key string) bool { return !starting[schema.PredecessorPrefix(key)] })
+	if len(ended) == 0 {
+		return nil
+	}
+	ctx, cancel := s.callContext(ctx)
+	defer cancel()
+	st := s.stmts.Predecessors.Retire
+	steps := make([]driver.Step, len(ended))
+	for i, key := range ended {
+		vs := s.values()
+		vs.Unique = &schema.UniqueKey{Key: key, Superseded: schema.RetiredKey(key)}
+		steps[i] = driver.Step{SQL: st.SQL, Args: st.Args(&vs)}
+	}
+	if db := s.queue.DB; claimed[0].tx != nil { // it may hold the last connection of a single-writer database
+		err = claimed[0].tx.exec.Batch(s.statementContext(ctx), steps)
+	} else {
+		err = database.TransactLimited(ctx, db, db.DB, func(tx driver.Execer) error { return tx.Batch(s.statementContext(ctx), steps) })
+	}
+	if err != nil {
+		for _, key := range ended {
+			unended[key] = predecessor{}
+		}
+	}
+	return err
+}
+
+// predecessors returns the queue's unended predecessors by their keys, and the keys of those that only wait
+// to be dropped.
+func (s *core) predecessors(ctx context.Context, claimed []*row) (unended map[string]predecessor, ended []string, err error) {
 	ctx, cancel := s.callContext(ctx)
 	defer cancel()
 	ex := database.Reader(s.queue.DB)
@@ -111,14 +155,26 @@ func (s *core) unendedPredecessors(ctx context.Context, claimed []*row) (map[str
 	}
 	vs := s.values()
 	vs.Unique = &schema.UniqueKey{Group: schema.HoldGroup(vs.Group)}
-	keys, err := s.stmts.Predecessors.Running.Column(s.statementContext(ctx), ex, &vs)
-	unended := make(map[string]predecessor, len(keys))
-	for _, key := range keys {
-		unended[schema.IDText(key)] = predecessor{}
-	}
+	unended = make(map[string]predecessor)
+	running := s.stmts.Predecessors.Running
+	err = driver.Sequence(s.statementContext(ctx), ex, []driver.Step{{SQL: running.SQL, Args: running.Args(&vs), Rows: func(rows driver.Rows) error {
+		for rows.Next() {
+			var key string
+			var runs int64
+			if err := rows.Scan(&key, &runs); err != nil {
+				return err
+			}
+			if runs == 1 {
+				unended[key] = predecessor{}
+			} else {
+				ended = append(ended, key)
+			}
+		}
+		return nil
+	}}})
 	begun := s.stmts.Predecessors.Begun
-	if err != nil || len(keys) == 0 || begun == nil {
-		return unended, err
+	if err != nil || len(unended) == 0 || begun == nil {
+		return unended, ended, err
 	}
 	read := func(rows driver.Rows) error {
 		for rows.Next() {
@@ -137,7 +193,7 @@ func (s *core) unendedPredecessors(ctx context.Context, claimed []*row) (map[str
 		}
 		return nil
 	}
-	return unended, driver.Sequence(s.statementContext(ctx), ex, []driver.Step{{SQL: begun.SQL, Args: begun.Args(&vs), Rows: read}})
+	return unended, ended, driver.Sequence(s.statementContext(ctx), ex, []driver.Step{{SQL: begun.SQL, Args: begun.Args(&vs), Rows: read}})
 }
 
 // settleWithheld settles rows that the runtime never received. Like the runtime, it retries until

@@ -123,6 +123,7 @@ func Unpack(m *settle.Message) {
 		}
 	}
 	delete(m.Headers, OriginHeader)
+	delete(m.Headers, HoldHeader)
 	if len(m.Headers) == 0 {
 		m.Headers = nil
 	}

@@ -62,6 +62,7 @@ const (
 	paramHoldFor
 	paramHoldGroup
 	paramHoldID
+	paramHoldHeaders
 	paramAbsent
 	paramSuperseded
 	paramCutoff
@@ -75,7 +76,7 @@ var paramNames = [paramCount]string{
 	"floor", "floor_id", "floors", "levels", "transaction",
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups", "batch",
 	"started", "ending", "cut", "state", "result", "report", "endings", "cuts", "states", "results", "reports",
-	"unique", "hold_for", "hold_group", "hold_id", "absent", "superseded", "cutoff",
+	"unique", "hold_for", "hold_group", "hold_id", "hold_headers", "absent", "superseded", "cutoff",
 	"old_text", "old_size", "start_text", "prefix_size", "first_text", "skipped_size", "middle_size", "second_text", "suffix_size",
 	"old_texts", "old_sizes", "start_texts", "prefix_sizes", "first_texts", "skipped_sizes", "middle_sizes", "second_texts", "suffix_sizes",
 }
@@ -117,6 +118,7 @@ type UniqueKey struct {
 	HoldFor int64 // microseconds; 0 if no row holds the key
 	Group   string
 	ID      any   // of that row
+	Headers any   // of that row; see [OwnedHoldRow]
 	Absent  int64 // the first result of [KeyGuards].Peek, or 0
 	Waiting bool  // the message holds the key only while it waits
 	Replace bool  // it replaces the waiting message; implies Waiting
@@ -214,6 +216,8 @@ func (u *UniqueKey) of(p Param) any {
 		return u.Group
 	case paramHoldID:
 		return u.ID
+	case paramHoldHeaders:
+		return u.Headers
 	case paramAbsent:
 		return u.Absent
 	case paramSuperseded:

@@ -18,6 +18,9 @@ import (
 // finished. A cancelled row is gone, so a row in the [HoldGroup] has the key instead. The key is a
 // prefix, a hash of the unique key, and a hash that distinguishes predecessors. The hashes are
 // decimal, because every collation sorts digits alike.
+//
+// A superseded row gets the key back if its successor is removed; see [Layout.ReturnKeys]. That must not
+// happen once the successor has started, so the row then gets a [RetiredKey].
 const (
 	predecessorPrefix = "superseded"
 	hashDigits        = 20
@@ -46,6 +49,17 @@ func PredecessorPrefix(key string) string {
 
 // PredecessorKey returns the key that marks the predecessor with the given name.
 func PredecessorKey(key, name string) string { return PredecessorPrefix(key) + decimalHash(name) }
+
+// RetiredKey returns the key that replaces a predecessor key. Its first hash is that of no unique key, and
+// lies outside the range that [Layout.isPredecessor] selects. Every release still drops its row.
+func RetiredKey(key string) string {
+	return predecessorPrefix + strings.Repeat("9", hashDigits) + decimalHash(key)
+}
+
+// isPredecessor returns the condition that a row has a predecessor key. The index of keys serves it.
+func (l *Layout) isPredecessor() string {
+	return fmt.Sprintf("%s IS NOT NULL AND %[1]s BETWEEN '%[2]s0' AND '%[2]s9'", l.Q(RoleUnique), predecessorPrefix)
+}
 
 // MarksPredecessors reports whether the table has a Unique column that can store predecessor keys.
 func MarksPredecessors(l *Layout) bool {
@@ -84,7 +98,8 @@ func MayRun(l *Layout, leased bool) string {
 // PredecessorStatements are the statements that a consumer runs for predecessors. All are nil if the
 // table cannot defer a successor.
 type PredecessorStatements struct {
-	Running         *Statement // selects the keys of the queue's predecessors that have not ended
+	Running         *Statement // selects the keys of the queue's predecessors, each with 1 if it has not ended and else 0
+	Retire          *Statement // replaces the key :unique of one that has ended with :superseded
 	Begun           *Statement // selects the keys, due times and FIFO keys of those with steps, except claimed ones that have finished none; nil without that column
 	Extend, Release *Statement // change a [CancelHold]; nil if the table cannot store holds
 }
@@ -114,8 +129,10 @@ func (b *builder) predecessors() {
 	}
 	key := l.Q(RoleUnique)
 	until := l.Column(RoleRetryAfter)
-	from := fmt.Sprintf("FROM %s WHERE %s IS NOT NULL AND %[2]s BETWEEN '%[3]s0' AND '%[3]s9' AND ", l.Ref(), key, predecessorPrefix)
-	marked := "SELECT " + l.Out(RoleUnique, "") + " " + from
+	from := fmt.Sprintf("FROM %s WHERE %s AND ", l.Ref(), l.isPredecessor())
+	marked := func(unended string) string {
+		return fmt.Sprintf("SELECT %s, %s %s", l.Out(RoleUnique, ""), unended, from)
+	}
 	unended := MayRun(l, LeaseOf(&l.Table) > 0)
 	if l.Has(RoleSteps) {
 		begun := l.Q(RoleSteps) + " IS NOT NULL"
@@ -127,10 +144,11 @@ func (b *builder) predecessors() {
 		}
 		p.Begun = b.make("", fmt.Sprintf("SELECT %s %s%s AND %s", columns, from, l.Mine(""), begun))
 	}
-	running := marked + l.Mine("") + " AND " + unended
+	running := marked("CASE WHEN "+unended+" THEN 1 ELSE 0 END") + l.Mine("")
+	p.Retire = b.make("", fmt.Sprintf("UPDATE %s AS t SET %s = %s WHERE %s AND (%s) IS NOT TRUE", l.Ref(), key, l.In(RoleUnique, ":superseded"), l.HasKey(":group"), unended))
 	if StoresHolds(l) {
 		holds := l.Q(RoleGroup) + " = " + l.In(RoleGroup, ":hold_group")
-		running += fmt.Sprintf(" UNION ALL %s%s AND %s > %s", marked, holds, l.Q(RoleRetryAfter), l.d.Now(until))
+		running += fmt.Sprintf(" UNION ALL %s%s AND %s > %s", marked("1"), holds, l.Q(RoleRetryAfter), l.d.Now(until))
 		p.Extend = b.make("", ExtendHold(l))
 		p.Release = b.make("", fmt.Sprintf("DELETE FROM %s WHERE %s AND %s = %s", l.Ref(), holds, key, l.In(RoleUnique, ":unique")))
 	}

@@ -547,7 +547,7 @@ func (l *Listing) AddAll(t *Statements, deadLetters bool) {
 	l.Add("set aside", t.DeferUnclaimed)
 	l.Add("expired keys", t.Expire)
 	l.Add("expiries", t.Expiries)
-	l.Add("predecessors", t.Predecessors.Running, t.Predecessors.Begun)
+	l.Add("predecessors", t.Predecessors.Running, t.Predecessors.Begun, t.Predecessors.Retire)
 	l.Add("hold of a cancelled message", t.Predecessors.Extend, t.Predecessors.Release)
 	l.Add("confirm", t.Confirm)
 	l.Add("progress", t.Progress)

@@ -21,6 +21,9 @@ type Insertion struct {
 	Into    string // the table
 	Columns []string
 	Values  []string
+	// Owner is the column that links a hold to its message, or "". A message that takes over an
+	// expired hold overwrites it.
+	Owner string
 }
 
 // Add adds a quoted column and the expression of its value.
@@ -104,14 +107,10 @@ func HoldGroup(group string) string { return group + "/unique" }
 // They may also name :absent, which is 0 or a result of [KeyGuards].Peek. If timed is true,
 // a separate row :hold_id in :hold_group holds the key for :hold_for microseconds; see [HoldGroup].
 func (l *Layout) Once(row *Insertion, timed bool) []string {
-	return UniqueInsertSQL(l, l.d.Once, row, timed)
-}
-
-func UniqueInsertSQL(l *Layout, once UniqueInsertFunc, row *Insertion, timed bool) []string {
 	if timed {
-		return once(l, row, HoldRow(l))
+		return l.d.Once(l, row, HoldRow(l))
 	}
-	return once(l, row.WithKey(l), nil)
+	return l.d.Once(l, row.WithKey(l), nil)
 }
 
 // WithKey returns a copy of the insertion that also stores the key :unique.

@@ -51,8 +51,8 @@ DELETE FROM "jobs" WHERE "id" = (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1
 -- publish with a key for a time :group :now :delay :expires :priority :headers :key :payload :batch :unique :hold_group
 INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "priority", "headers", "msg_key", "payload", "batch_id", "created_at") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?8, ?9, ?2 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?10 AND "queue" = ?11);
 
--- publish with a key for a time :hold_group :now :hold_for :unique
-INSERT INTO "jobs" ("queue", "retry_after", "payload", "attempt", "unique_key", "created_at") SELECT ?1, ?2 + ?3, 'null', 2, ?4, ?2 WHERE changes() > 0;
+-- publish with a key for a time :hold_group :now :hold_for :unique :hold_headers
+INSERT INTO "jobs" ("queue", "retry_after", "payload", "attempt", "unique_key", "created_at", "headers") SELECT ?1, ?2 + ?3, 'null', 2, ?4, ?2, ?5 WHERE changes() > 0;
 
 -- publish with a key for a time :now :unique :hold_group
 SELECT CASE WHEN changes() > 0 THEN 1 ELSE coalesce((SELECT CASE WHEN ((("expires_at" <= ?1) IS TRUE) AND ("locked_until" > ?1 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE)) IS NOT TRUE AND NOT ((replace("steps", ' ', '') LIKE '%"kind":"step"%' OR replace("steps", ' ', '') LIKE '%"kind":"loop"%' OR replace("steps", ' ', '') LIKE '%"kind":"sleep"%') IS TRUE)) THEN -4 ELSE 0 END FROM "jobs" AS t WHERE t."unique_key" = ?2 AND t."queue" = ?3), 3) END;
@@ -123,11 +123,14 @@ DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND
 -- expiries :now :among
 SELECT t."id", coalesce(iif(typeof(?1) = 'text', CAST(round(unixepoch(?1, 'subsec') * 1000) AS INTEGER) * 1000, ?1), -9223372036854775808), CASE WHEN ((replace(t."steps", ' ', '') LIKE '%"kind":"step"%' OR replace(t."steps", ' ', '') LIKE '%"kind":"loop"%' OR replace(t."steps", ' ', '') LIKE '%"kind":"sleep"%') IS TRUE) THEN 1 ELSE 0 END FROM "jobs" AS t WHERE t."id" IN (SELECT CASE e.type WHEN 'object' THEN coalesce(unhex(e.value ->> 'blob'), CAST(unhex(e.value ->> 'text') AS TEXT)) ELSE e.value END FROM json_each(?2) AS e WHERE e.type <> 'null');
 
--- predecessors :group :now :hold_group
-SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND ("locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) OR "steps" IS NOT NULL) UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
+-- predecessors :now :group :hold_group
+SELECT "unique_key", CASE WHEN ("locked_until" > ?1 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) OR "steps" IS NOT NULL) THEN 1 ELSE 0 END FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?2 AND "processed_at" IS NULL UNION ALL SELECT "unique_key", 1 FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?1;
 
 -- predecessors :group :now
 SELECT "unique_key", coalesce(iif(typeof("retry_after") = 'text', CAST(round(unixepoch("retry_after", 'subsec') * 1000) AS INTEGER) * 1000, "retry_after"), -9223372036854775808) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND "steps" IS NOT NULL AND (("locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE)) IS NOT TRUE OR ((replace("steps", ' ', '') LIKE '%"kind":"step"%' OR replace("steps", ' ', '') LIKE '%"kind":"loop"%' OR replace("steps", ' ', '') LIKE '%"kind":"sleep"%') IS TRUE));
+
+-- predecessors :superseded :unique :group :now
+UPDATE "jobs" AS t SET "unique_key" = ?1 WHERE t."unique_key" = ?2 AND t."queue" = ?3 AND (("locked_until" > ?4 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) OR "steps" IS NOT NULL)) IS NOT TRUE;
 
 -- hold of a cancelled message :now :hold_for :unique :hold_group
 UPDATE "jobs" AS t SET "retry_after" = ?1 + ?2 WHERE t."unique_key" = ?3 AND t."queue" = ?4;
