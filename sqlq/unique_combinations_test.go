@@ -123,7 +123,7 @@ func TestUnique_TransactionHoldsBackAJobThatWaitsInPlace(t *testing.T) {
 		if db.OneWriter {
 			return // the transaction blocks every claim
 		}
-		m := settle.Message{Key: "account", Unique: settle.Unique{Key: "k"}}
+		m := settle.Message{Key: "account", Unique: settle.Unique{Key: "k", Scope: settle.UniqueWhileWaiting}}
 		q, _ := waitingInPlace(t, db, m)
 		require.NoError(t, db.Commit(t.Context(), func(tx engine.Execer) error {
 			err := q.PublishIn(t.Context(), tx, m)

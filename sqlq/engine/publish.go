@@ -37,8 +37,8 @@ func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 // become visible when it commits, and are as durable as it is. It is for code that works on any
 // database; applications call the In method of their database's queue.
 //
-// If a message is a duplicate of a waiting message, that message cannot start until the transaction
-// ends.
+// If a message with UniqueWhileWaiting or Replace is a duplicate of a waiting message, that message
+// cannot start until the transaction ends. With the default scope, it can start and miss your changes.
 //
 // A message that the table cannot store, or that a constraint or trigger rejects, fails with a
 // permanent error. The other messages are inserted, and the transaction remains usable. After any

@@ -206,7 +206,7 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		}
 		steps = o.countWritten(in, steps, 1)
 		if o.pins == 1 && n == 1 {
-			steps = o.guard(steps, in.guards.pin)
+			steps = append(steps, schema.ReleasingLocks(o.guard(nil, in.guards.pin)[0])...)
 		}
 		for len(of) < len(steps) {
 			of = append(of, i)

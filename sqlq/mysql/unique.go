@@ -33,7 +33,7 @@ func (dialect) Once(l *schema.Layout, row, hold *schema.Insertion) []string {
 }
 
 // OnceReturning is Once with the row id as a second column. The id of a duplicate that Peek has not
-// locked comes from a locking read, which sees a row that is newer than the transaction's snapshot.
+// seen comes from a locking read, which sees a row that is newer than the transaction's snapshot.
 // That read locks the entry in the index of keys and not the row. If another publisher has locked the
 // entry, the id comes from the snapshot.
 func (d dialect) OnceReturning(l *schema.Layout, row, hold *schema.Insertion) []string {
@@ -41,7 +41,7 @@ func (d dialect) OnceReturning(l *schema.Layout, row, hold *schema.Insertion) []
 	if hold != nil {
 		return all
 	}
-	return append(all, findHolder(l, ":group", "TRUE")+";\nSET @settle_word = IF(:absent = 2, "+markerDuplicate+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
+	return append(all, findHolder(l, ":group", "TRUE")+";\nSET @settle_word = NULLIF(@settle_seen, 0);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
 }
 
 // RowReturning inserts a row and returns its id.
@@ -69,8 +69,8 @@ const share = " /*!80001 FOR SHARE */ /*M! LOCK IN SHARE MODE */"
 // An INSERT that waits for a key also blocks inserts into the gap before that key, where messages
 // without a key go. Probe fails first. At REPEATABLE READ, the search for an absent key locks the
 // same gap, and so does any search by key on MariaDB. Peek lets Once skip that search: :absent is 1
-// if the key is absent, and 2 if Peek has locked its waiting row by id. Pin is skipped as well: if
-// the key has appeared since, ON DUPLICATE KEY UPDATE has locked its row.
+// if the key is absent, and 2 if the snapshot has its row, which Once then reads by id. No Pin follows,
+// because Once reads current data.
 func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 	from := " FROM " + l.Ref() + " AS t WHERE "
 	// InnoDB locks the row itself only if the query reads a column that is not in the index.
@@ -83,11 +83,8 @@ func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 	// Once does not wait for a committed key, even if a handler has locked it, so Probe skips such a
 	// key. It searches for the empty key then, because MariaDB would lock the rows whose key is NULL.
 	unseen := keyIf(l, "(SELECT COUNT(*)"+from+l.HasKey(":group")+") = 0", "''")
-	_, same := sameKey(l)
 	return schema.KeyGuards{
-		Peek: findHolder(l, ":group", waiting) + ";\n" +
-			readHolder(l, "IF("+same+", 2, NULL)", share+" SKIP LOCKED") + ";\n" +
-			"SELECT COALESCE(@settle_word, COUNT(*) = 0), @settle_word IS NULL AND COUNT(*) > 0" + from + l.HoldsKey(),
+		Peek:      "SELECT IF(COUNT(*) = 0, 1, 2), 0" + from + l.HoldsKey(),
 		Pin:       "SELECT t." + l.Q(column) + from + waiting + share + " SKIP LOCKED",
 		Probe:     "SELECT 1" + from + unseen + share + " NOWAIT",
 		ProbeHold: "SELECT 1" + from + l.HasKey(":hold_group") + share + " NOWAIT",
@@ -147,9 +144,13 @@ func keyedInsert(l *schema.Layout, row, hold *schema.Insertion, more string) []s
 		search.Values = slices.Repeat([]string{"NULL"}, len(row.Values))
 		loses := cmp.Or(l.LosesKey(), "FALSE")
 		marker := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, loses, markerExpired, markerDuplicate, markerConflict)
+		holds := same + " AND NOT " + loses
+		byKey := fmt.Sprintf("(SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s)", markerDuplicate, l.Ref(), holds)
+		seen := fmt.Sprintf("(SELECT @settle_seen := LAST_INSERT_ID(%s) FROM %s WHERE :absent = 2 AND %s AND (%s) IS TRUE)",
+			markerDuplicate, schema.TableByID(l), hasID(l, "@settle_id"), holds)
 		all = []string{
-			"DO LAST_INSERT_ID(IF(:absent = 2, " + markerDuplicate + ", 0))",
-			search.Select(fmt.Sprintf("FROM DUAL WHERE (SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s AND NOT %s) = 0", markerDuplicate, l.Ref(), same, loses)),
+			fmt.Sprintf("SELECT LAST_INSERT_ID(0), (SELECT t.%s FROM %s AS t WHERE :absent = 2 AND %s) INTO @settle_seen, @settle_id", l.Q(schema.RoleID), l.Ref(), l.HasKey(":group")),
+			search.Select(fmt.Sprintf("FROM DUAL WHERE COALESCE(%s, %s) = 0", seen, byKey)),
 			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, NULL, %[1]s)", unique, marker, markerExpired)),
 		}
 	} else {

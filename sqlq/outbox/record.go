@@ -250,8 +250,14 @@ func (b *Box) stepsOf(t *tables, all []*pendingInsert) (steps []driver.Step, of 
 			if err != nil {
 				return nil, nil, err
 			}
-			if s.SQL != "" {
+			switch {
+			case s.SQL == "":
+			case n == len(a.texts):
+				steps = append(steps, schema.ReleasingLocks(s)...)
+			default:
 				steps = append(steps, s)
+			}
+			for len(of) < len(steps) {
 				of = append(of, a.index)
 			}
 		}

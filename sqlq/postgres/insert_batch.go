@@ -132,7 +132,7 @@ func compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetFor
 		args := p.args(rows)
 		steps := []driver.Step{{SQL: text, Args: args, Rows: func(found driver.Rows) error { return readKeyedSet(found, rows, keyParams > 1) }}}
 		if pin != "" {
-			steps = append(steps, driver.Step{SQL: pin, Args: args[:keyParams]})
+			steps = append(steps, schema.ReleasingLocks(driver.Step{SQL: pin, Args: args[:keyParams]})...)
 		}
 		return steps
 	}}

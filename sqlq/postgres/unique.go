@@ -94,11 +94,13 @@ func (dialect) OnceWaiting(l *schema.Layout, row *schema.Insertion, waits func(s
 }
 
 // KeyGuards returns the statements around Once. A row lock needs the UPDATE privilege, which a role
-// that only publishes may lack. The role may differ in each transaction.
+// that only publishes may lack. The role may differ in each transaction. At READ COMMITTED, the
+// insert reads current rows and needs no Pin.
 func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 	const probe = "SELECT set_config('lock_timeout', '100ms', true)"
 	return schema.KeyGuards{
-		Peek:  fmt.Sprintf("SELECT 0, CASE WHEN has_any_column_privilege(to_regclass(%s), 'UPDATE') THEN 1 ELSE 0 END", literal(l.Ref())),
+		Peek: fmt.Sprintf("SELECT 0, CASE WHEN current_setting('transaction_isolation') IN ('repeatable read', 'serializable') "+
+			"AND has_any_column_privilege(to_regclass(%s), 'UPDATE') THEN 1 ELSE 0 END", literal(l.Ref())),
 		Pin:   fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s FOR SHARE SKIP LOCKED", l.Ref(), waiting),
 		Probe: probe, ProbeHold: probe,
 	}

@@ -273,8 +273,8 @@ func batchOfUniqueKeys(t *testing.T, open func() Client) {
 	if c.DB.Dialect.Name() == "postgres" {
 		tx := c.Begin(t)
 		require.Error(t, engine.NewQueue(c.DB, sqlq.Standard("jobs", "Publish")).PublishIn(t.Context(), tx.Execer, msgs[:3]...))
-		assert.Equal(t, 7, One[int](t, c.DB, "SELECT count(*) FROM (SELECT 1 FROM jobs WHERE queue = 'Publish' FOR UPDATE SKIP LOCKED) AS free"),
-			"the transaction should lock the jobs that it duplicates")
+		assert.Equal(t, 10, One[int](t, c.DB, "SELECT count(*) FROM (SELECT 1 FROM jobs WHERE queue = 'Publish' FOR UPDATE SKIP LOCKED) AS free"),
+			"the transaction should not lock the jobs that it duplicates")
 	}
 }
 

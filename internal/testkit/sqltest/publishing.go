@@ -294,39 +294,19 @@ func staysBound(t *testing.T, open func() Client) {
 func holdsBackWaitingJob(t *testing.T, open func() Client) {
 	c := open()
 	forms := []sqlq.Form{sqlq.Lease{}, sqlq.AdvisoryLock{Key: fmt.Sprintf("held-%d-{id}", time.Now().UnixNano())}}
-	if !c.DB.OneWriter {
-		forms = append(forms, sqlq.RowLock{})
-	}
-	keyed := settle.Message{To: "main", Body: []byte("job"), Unique: settle.Unique{Key: "k"}}
+	keyed := settle.Message{To: "main", Body: []byte("job"), Unique: settle.Unique{Key: "k", Scope: settle.UniqueWhileWaiting}}
 	for i, f := range forms {
 		table := sqlq.Standard(fmt.Sprint("jobs", i), "main")
 		table.Form = f
 		q := Create(t, c.DB, table)
 		require.NoError(t, q.Publish(t.Context(), keyed))
 		consumer := Open(t, engine.NewQueue(open().DB, table), settle.Registration{})
-		first := c.Begin(t)
-		require.NoError(t, q.PublishIn(t.Context(), first.Execer, keyed))
-		last := first
-		if !c.DB.OneWriter { // each transaction holds the job back
-			last = c.Begin(t)
-			require.NoError(t, q.PublishIn(t.Context(), last.Execer, keyed))
-			require.NoError(t, first.Commit())
-		}
+		tx := c.Begin(t)
+		require.NoError(t, q.PublishIn(t.Context(), tx.Execer, keyed))
 		RequireNoDelivery(t, consumer, fmt.Sprintf("%T: the transaction is open", f))
-		require.NoError(t, last.Commit())
+		require.NoError(t, tx.Commit())
 		assert.Equal(t, []string{"job"}, Drain(t, consumer, 1))
 	}
-	if c.DB.OneWriter { // a relay could not even start
-		return
-	}
-	box := createOutbox(t, c)
-	require.NoError(t, box.Publisher().Publish(t.Context(), keyed, settle.Message{Body: []byte("later")}))
-	tx := c.Begin(t)
-	require.NoError(t, box.Record(t.Context(), tx.Execer, keyed))
-	sent := relay(t, newOutbox(open()))
-	assert.Equal(t, "later", string(await(t, sent).Body))
-	require.NoError(t, tx.Commit())
-	assert.Equal(t, "job", string(await(t, sent).Body))
 }
 
 // duplicateOfFinishedJob checks that a job which exists only in a transaction's snapshot does not

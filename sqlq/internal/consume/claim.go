@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/pick"
@@ -37,6 +38,7 @@ type claimState struct {
 	picker    *pick.Picker
 	nextScan  atomic.Int64 // when the picker has more to read, relative to the session's start
 	fair      *pick.Fair   // nil without Table.FairBy
+	unclaimed unclaimedRows
 }
 
 func newClaims(c *core) *claims {
@@ -183,6 +185,16 @@ type scope struct {
 
 	routine bool // the listed rows are not suspected of blocking a claim
 	ahead   bool // the claim fails with errNeedsWorker unless all of its rows may wait
+
+	waiting *admission.Call // set if the last step of first waits for the lock of the only row; see [lockedClaims]
+}
+
+// call returns the call of a claim in the scope.
+func (in scope) call(s *core) admission.Call {
+	if in.waiting != nil {
+		return *in.waiting
+	}
+	return s.claimCall()
 }
 
 // now refreshes the scope after a claim waited for a connection or its turn. Rows may have been

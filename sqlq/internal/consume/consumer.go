@@ -21,9 +21,10 @@ type consumer struct {
 	*session
 	traits       settle.Traits
 	sleeper      *sleeper
-	leave        func()       // unsubscribes the sleeper from wake-ups
-	poller       *tablePoller // polls while idle; if nil, the consumer polls
-	prefetcher   *prefetcher  // may be nil
+	leave        func()        // unsubscribes the sleeper from wake-ups
+	poller       *tablePoller  // polls while idle; if nil, the consumer polls
+	prefetcher   *prefetcher   // may be nil
+	locked       *lockedClaims // may be nil
 	idleWait     idleWait
 	lull         lull
 	checkRevived chan struct{} // signalled by the poller; nil if the table hides no rows
@@ -59,7 +60,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 	if s.beginsIdle.Load() {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeReceiving})
 	}
-	if s.lull.left() > 0 && !s.prefetcher.hasRows() || s.beginsIdle.Load() {
+	if s.lull.left() > 0 && !s.hasRows() || s.beginsIdle.Load() {
 		var err error
 		if seen, err = s.idle(ctx, false); err != nil {
 			return 0, err
@@ -82,6 +83,12 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if err != nil {
 			return 0, err
 		}
+		if rows := s.locked.take(ctx); len(rows) > 0 {
+			if n := s.deliver(ctx, s.startable(ctx, s.admit(ctx, most, rows)), buf); n > 0 {
+				return n, nil
+			}
+			continue
+		}
 		if rows, err := s.prefetcher.take(ctx, most); err != nil {
 			return 0, err
 		} else if len(rows) > 0 {
@@ -95,6 +102,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			s.shared.noteUnannounced()
 		}
 		if err == nil && len(rows) == 0 && seen != pollEmpty && !s.claims.picker.Excluding() {
+			s.locked.missed()
 			rows, err = s.claims.claimSuspects(ctx, most)
 		}
 		rows = s.admit(ctx, most, rows)
@@ -121,7 +129,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			continue
 		}
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeReceiving}) // the database responded with no rows
-		if s.prefetcher.hasRows() {
+		if s.hasRows() {
 			continue
 		}
 		if seen, err = s.idle(ctx, seen != pollEmpty); err != nil {
@@ -129,6 +137,9 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		}
 	}
 }
+
+// hasRows reports whether a claim in the background has rows for Receive, or may be about to.
+func (s *consumer) hasRows() bool { return s.prefetcher.hasRows() || s.locked.hasOffer() }
 
 // deliver writes the rows whose leases are confirmed to buf, and returns their number. It is the last step of
 // Receive, because any earlier one can take long.
@@ -155,6 +166,7 @@ func (s *consumer) claimNext(ctx context.Context, by *claims, most int) (rows []
 	s.activity.record(len(rows), most)
 	s.statistics.claimed.Add(int64(len(rows)))
 	s.prefetcher.observe(rows, most, took)
+	s.locked.observe()
 	return rows, began, err
 }
 

@@ -64,6 +64,9 @@ func (s *claims) claimListed(ctx context.Context, n int, listed *schema.Statemen
 	if err != nil {
 		return s.afterFailedClaim(ctx, n, ids, err)
 	}
+	if len(rows) < min(n, len(ids)) {
+		s.unclaimed.add(without(ids, rows))
+	}
 	return rows, nil
 }
 

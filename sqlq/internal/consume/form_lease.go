@@ -45,6 +45,11 @@ func openLease(s *session) *lease {
 
 func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	s := l.s
+	if in.waiting != nil { // admitCall then keeps this slot
+		var leave func()
+		ctx, leave = database.Line(s.queue.DB).Enter(ctx, *in.waiting, 0)
+		defer leave()
+	}
 	call, end := s.admitCall(ctx)
 	defer end()
 	rows, began, err := l.claimRows(call, n, in)
@@ -63,7 +68,7 @@ func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 
 // claimRows claims up to n rows and commits. The session owns the rows once it returns.
 func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, began time.Duration, err error) {
-	ctx, leave := database.Line(l.s.queue.DB).Enter(ctx, l.s.claimCall(), 0)
+	ctx, leave := database.Line(l.s.queue.DB).Enter(ctx, in.call(l.s.core), 0)
 	defer leave()
 	look := in.scan(&l.s.cursor, in.Claim)
 	for second := false; ; {
@@ -221,7 +226,7 @@ func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver
 	s := l.s
 	var guarded any = true
 	if s.stmts.Guard != nil && s.stmts.Unguard != nil {
-		steps[0].Rows = func(r driver.Rows) error { return driver.ScanOne(r, &guarded) }
+		steps[len(steps)-2].Rows = func(r driver.Rows) error { return driver.ScanOne(r, &guarded) }
 	}
 	tx, err := driver.BeginLimited(ctx, conn, database.Line(s.queue.DB).IdleTimeout(ctx), steps...)
 	if err != nil {

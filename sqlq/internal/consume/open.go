@@ -82,6 +82,10 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if err != nil {
 		return nil, err
 	}
+	locked, err := newLockedClaims(l)
+	if err != nil {
+		return nil, err
+	}
 	texts := found.stmts
 	q.rowKey = q.Key
 	q.rowKey.Schema, _ = q.DB.Dialect.OneName(l.Place(), l.Name)
@@ -142,6 +146,9 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		out.traits.Held = c.ahead.handled
 	}
 	out.prefetcher = newPrefetcher(out)
+	if out.locked = locked; locked != nil {
+		locked.s = out
+	}
 	if schema.CanExclude(l) {
 		out.traits.Exclude = out.exclude
 	}

@@ -156,17 +156,27 @@ func (s *core) predecessors(ctx context.Context, claimed []*row) (unended map[st
 	vs := s.values()
 	vs.Unique = &schema.UniqueKey{Group: schema.HoldGroup(vs.Group)}
 	unended = make(map[string]predecessor)
+	var own []string
 	running := s.stmts.Predecessors.Running
 	err = driver.Sequence(s.statementContext(ctx), ex, []driver.Step{{SQL: running.SQL, Args: running.Args(&vs), Rows: func(rows driver.Rows) error {
 		for rows.Next() {
+			var id any
 			var key string
 			var runs int64
-			if err := rows.Scan(&key, &runs); err != nil {
+			if err := rows.Scan(&id, &key, &runs); err != nil {
 				return err
 			}
-			if runs == 1 {
+			// A row that was superseded after its claim is running, and does not wait for itself. Under a stream
+			// of replacements, that happens to every row.
+			itself := func(r *row) bool {
+				return schema.MapKey(r.id) == schema.MapKey(id) && !schema.IsPredecessorKey(r.unique)
+			}
+			switch {
+			case slices.ContainsFunc(claimed, itself):
+				own = append(own, key)
+			case runs == 1:
 				unended[key] = predecessor{}
-			} else {
+			default:
 				ended = append(ended, key)
 			}
 		}
@@ -189,7 +199,9 @@ func (s *core) predecessors(ctx context.Context, claimed []*row) (unended map[st
 				return err
 			}
 			p.due = time.UnixMicro(due)
-			unended[key] = p
+			if !slices.Contains(own, key) {
+				unended[key] = p
+			}
 		}
 		return nil
 	}

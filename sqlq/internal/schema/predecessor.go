@@ -98,7 +98,7 @@ func MayRun(l *Layout, leased bool) string {
 // PredecessorStatements are the statements that a consumer runs for predecessors. All are nil if the
 // table cannot defer a successor.
 type PredecessorStatements struct {
-	Running         *Statement // selects the keys of the queue's predecessors, each with 1 if it has not ended and else 0
+	Running         *Statement // selects the ids and keys of the queue's predecessors, each with 1 if it has not ended and else 0
 	Retire          *Statement // replaces the key :unique of one that has ended with :superseded
 	Begun           *Statement // selects the keys, due times and FIFO keys of those with steps, except claimed ones that have finished none; nil without that column
 	Extend, Release *Statement // change a [CancelHold]; nil if the table cannot store holds
@@ -131,7 +131,7 @@ func (b *builder) predecessors() {
 	until := l.Column(RoleRetryAfter)
 	from := fmt.Sprintf("FROM %s WHERE %s AND ", l.Ref(), l.isPredecessor())
 	marked := func(unended string) string {
-		return fmt.Sprintf("SELECT %s, %s %s", l.Out(RoleUnique, ""), unended, from)
+		return fmt.Sprintf("SELECT %s, %s, %s %s", l.Out(RoleID, ""), l.Out(RoleUnique, ""), unended, from)
 	}
 	unended := MayRun(l, LeaseOf(&l.Table) > 0)
 	if l.Has(RoleSteps) {

@@ -165,11 +165,11 @@ type UniqueInsertFunc func(l *Layout, row, hold *Insertion) []string
 // parameters. All are empty for a database with one writer.
 type KeyGuards struct {
 	// Peek runs before a caller's transaction inserts a key without a hold. It waits for no lock and
-	// returns two numbers: the parameter :absent of Once, and 1 if Pin is to run. It may do the work
-	// of Pin itself.
+	// returns two numbers: the parameter :absent of Once, and 1 if Pin is to run.
 	Peek string
-	// Pin runs after that insert. It takes a shared lock on the waiting message that has the key,
-	// so that no consumer claims it until the transaction ends. It skips a message that is running.
+	// Pin takes a shared lock on the waiting message that has the key, and skips one that is running.
+	// After that insert, it fails if the message exists only in the transaction's snapshot. It then runs
+	// through [ReleasingLocks], because no consumer could claim the locked message.
 	Pin string
 	// Pinned is the condition that Pin locks a row t.
 	Pinned string
@@ -184,6 +184,11 @@ type KeyGuards struct {
 	// Inserted is a FROM clause that has a row if Once has just inserted its own. It is set where a
 	// search for a row that was not inserted would lock a gap.
 	Inserted string
+}
+
+// ReleasingLocks returns steps that run a query in a transaction and release its row locks. InnoDB would keep them.
+func ReleasingLocks(query driver.Step) []driver.Step {
+	return []driver.Step{{SQL: "SAVEPOINT settle_pin"}, query, {SQL: "ROLLBACK TO SAVEPOINT settle_pin"}, {SQL: "RELEASE SAVEPOINT settle_pin"}}
 }
 
 // KeyGuards returns the guards of a table with a Unique column. Pin is limited to rows t that meet

@@ -115,7 +115,7 @@ DELETE FROM "jobs" WHERE "id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t
 SELECT CAST(t."id" AS bigint), CASE WHEN isfinite(statement_timestamp()) THEN CAST(extract(epoch FROM statement_timestamp()) * 1000000 AS bigint) WHEN statement_timestamp() = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, 0 FROM "jobs" AS t WHERE t."id" = ANY(CAST($1 AS bigint[]));
 
 -- predecessors :group :hold_group
-SELECT CAST("unique_key" AS text), CASE WHEN "retry_after" <= statement_timestamp() AND "attempt" > 1 THEN 1 ELSE 0 END FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) UNION ALL SELECT CAST("unique_key" AS text), 1 FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($2 AS text) AND "retry_after" > statement_timestamp();
+SELECT CAST("id" AS bigint), CAST("unique_key" AS text), CASE WHEN "retry_after" <= statement_timestamp() AND "attempt" > 1 THEN 1 ELSE 0 END FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) UNION ALL SELECT CAST("id" AS bigint), CAST("unique_key" AS text), 1 FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($2 AS text) AND "retry_after" > statement_timestamp();
 
 -- predecessors :superseded :unique :group
 UPDATE "jobs" AS t SET "unique_key" = CAST($1 AS text) WHERE t."unique_key" = CAST($2 AS text) AND t."queue" = CAST($3 AS text) AND ("retry_after" <= statement_timestamp() AND "attempt" > 1) IS NOT TRUE;

@@ -106,7 +106,7 @@ DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND
 SELECT t."id", coalesce(iif(typeof(?1) = 'text', CAST(round(unixepoch(?1, 'subsec') * 1000) AS INTEGER) * 1000, ?1), -9223372036854775808), 0 FROM "jobs" AS t WHERE t."id" IN (SELECT CASE e.type WHEN 'object' THEN coalesce(unhex(e.value ->> 'blob'), CAST(unhex(e.value ->> 'text') AS TEXT)) ELSE e.value END FROM json_each(?2) AS e WHERE e.type <> 'null');
 
 -- predecessors :now :group :hold_group
-SELECT "unique_key", CASE WHEN "locked_until" > ?1 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) THEN 1 ELSE 0 END FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?2 UNION ALL SELECT "unique_key", 1 FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?1;
+SELECT "id", "unique_key", CASE WHEN "locked_until" > ?1 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) THEN 1 ELSE 0 END FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?2 UNION ALL SELECT "id", "unique_key", 1 FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?1;
 
 -- predecessors :superseded :unique :group :now
 UPDATE "jobs" AS t SET "unique_key" = ?1 WHERE t."unique_key" = ?2 AND t."queue" = ?3 AND ("locked_until" > ?4 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE)) IS NOT TRUE;
