@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -23,6 +24,9 @@ import (
 // This file compares a call with many messages to one call for each of them.
 
 var timedScope = settle.Unique{For: time.Hour}
+
+// holdToken matches the random token that links a job to its hold.
+var holdToken = regexp.MustCompile(`[0-9a-f]{32}`)
 
 // randomCall returns the messages that a table already has, and those of a call. Most keys have the first scope,
 // and come in runs that are all new or all known. Some repeat, and some messages have no key or the body "bad".
@@ -143,6 +147,7 @@ func TestEnqueue_BulkCallEqualsSingleCalls(t *testing.T) {
 						}
 						for _, row := range rows {
 							row[0] = ""
+							row[3] = holdToken.ReplaceAllString(row[3], "TOKEN")
 						}
 						return results, append(rows, rowsOf(t, b.Database, 1, "SELECT unique_key FROM jobs WHERE queue <> 'main' ORDER BY id")...)
 					}
