@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"slices"
@@ -19,8 +20,6 @@ import (
 const (
 	// limitMargin is how far below the delivery limit a message is replaced by a copy.
 	limitMargin = 2
-	// lowestPolicyLimit is the lowest delivery limit that a session expects a policy to set.
-	lowestPolicyLimit = 2
 	// maxPolicyWait is how long after the start of a session a returned message waits for the
 	// management API.
 	maxPolicyWait = 5 * time.Second
@@ -59,7 +58,8 @@ func (p *policy) nearLimit(d *delivery) bool {
 	if p.inOrder { // a copy changes the order, so wait for the last delivery
 		return limit >= 0 && returns >= limit
 	}
-	return p.distrustsLimit && returns >= lowestPolicyLimit || limit >= 0 && returns >= limit-limitMargin
+	// A policy can set a limit of 1, under which the next return would already drop the message.
+	return p.distrustsLimit || limit >= 0 && returns >= limit-limitMargin
 }
 
 // wouldDestroy reports whether f would take d past the delivery limit of a queue with no known route.
@@ -97,8 +97,18 @@ func (c *consumer) replaceNearLimit(batch []*delivery) []*delivery {
 	replaced := slices.DeleteFunc(near, c.takeBack)
 	if len(replaced) > 0 {
 		c.reportReplaced(replaced[0])
+		c.awaitAcks()
 	}
 	return slices.DeleteFunc(batch, func(d *delivery) bool { return slices.Contains(replaced, d) })
+}
+
+// awaitAcks waits until the server has processed the acks of replaced messages. The next handler may crash
+// the process again, and an ack that is lost then leaves both the original and its copy.
+func (c *consumer) awaitAcks() {
+	// A stop must not abandon the request, which would close the channel and count a return for each delivery.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.background.ctx), copyTimeout)
+	defer cancel()
+	_ = c.ch.flush(ctx) // it fails only with the channel, whose loss ends the session
 }
 
 // awaitPolicies waits for the first answer of the management API, if the limit depends on it. A process
