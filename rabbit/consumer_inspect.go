@@ -129,7 +129,7 @@ func (s *settings) checkSingleActive() error {
 // checkTimeout rejects a handler timeout that the consumer timeout would cut short. If the queue's type
 // is hidden, the source's type decides.
 func (s *settings) checkTimeout(server version) error {
-	most := s.timeout()
+	most := s.timeout(server)
 	setting, timeout := "Timeout", s.reg.Timeout
 	if s.reg.JobTimeout > timeout {
 		setting, timeout = "job.Timeout", s.reg.JobTimeout
@@ -138,7 +138,7 @@ func (s *settings) checkTimeout(server version) error {
 		return nil
 	}
 	fix := "lower it; or raise consumer_timeout on the server, and set the source's ConsumerTimeout to its value"
-	if most == s.queueTimeout() {
+	if most == s.queueTimeout(server) {
 		fix = "lower it, or replace the queue with one that has a higher " + timeoutArgument
 	}
 	return s.configError(setting, fmt.Sprintf("%v exceeds the consumer timeout of %v, after which the server redelivers a running message, "+

@@ -93,7 +93,7 @@ func (s *settings) traits(server version) settle.Traits {
 	}
 	t.Delay = s.delayPlace()
 	if t.Delay != settle.DelayBySource && s.timesOut(server) {
-		t.LongestDelay = s.timeout()
+		t.LongestDelay = s.timeout(server)
 	}
 	if s.inProcess() {
 		t.MaxHeld = s.prefetch() - cmp.Or(t.Prefetch, s.reg.Prefetch)
@@ -105,17 +105,18 @@ func (s *settings) traits(server version) settle.Traits {
 	return t
 }
 
-// timeout returns the server's consumer timeout, as far as it is known.
-func (s *settings) timeout() time.Duration {
-	own := s.queueTimeout()
-	if own > 0 && s.consumerTimeout > 0 {
-		return min(own, s.consumerTimeout)
-	}
-	return cmp.Or(own, s.consumerTimeout, defaultConsumerTimeout)
+// timeout returns the consumer timeout, as far as it is known. As on the server, the queue's own value
+// overrides consumer_timeout.
+func (s *settings) timeout(server version) time.Duration {
+	return cmp.Or(s.queueTimeout(server), s.consumerTimeout, defaultConsumerTimeout)
 }
 
-// queueTimeout returns the queue's x-consumer-timeout, or 0 if none is known.
-func (s *settings) queueTimeout() time.Duration {
+// queueTimeout returns the queue's x-consumer-timeout, or 0 if none is known. Servers before 3.12 ignore
+// that argument.
+func (s *settings) queueTimeout(server version) time.Duration {
+	if !server.atLeast(3, 12) {
+		return 0
+	}
 	if f := s.state.info.Load(); f != nil && f.timeout > 0 {
 		return f.timeout
 	}

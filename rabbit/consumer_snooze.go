@@ -61,7 +61,7 @@ func isSnoozedNow(v settle.Verdict) bool { return v.Action == settle.ActionSnooz
 func (c *consumer) snoozeUncopied(s *settleCall, i int, reason string) {
 	d := s.delivery(i)
 	// The runtime may hold the next snooze for half of the consumer timeout.
-	late := time.Since(c.opened)-d.received >= c.settings.timeout()/3
+	late := time.Since(c.opened)-d.received >= c.settings.timeout(c.ch.server)/3
 	result := "it is requeued, and the snooze is not recorded in Delivery.Snoozes"
 	if c.policy.countsReturns() {
 		result = "it is redelivered by this process, and the server counts an attempt at each stop and before each consumer timeout"

@@ -61,7 +61,7 @@ func (s *settings) workerCapacity() int { return min(s.reg.Workers*s.reg.Batch, 
 
 func (w *window) init(s *settings, server version) {
 	w.max = int32(s.prefetch())
-	w.maxWait = s.maxUnsettled()
+	w.maxWait = s.maxUnsettled(server)
 	w.size.Store(w.max)
 	if s.slowStart(server) {
 		w.size.Store(int32(s.workerCapacity()))

@@ -86,7 +86,7 @@ func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o
 		now := time.Now()
 		d.failure = &copyFailure{since: now, due: now.Add(v.Delay), snooze: v.Action == settle.ActionSnooze}
 		if d.failure.snooze { // it ends early, before the session must nack the message
-			d.failure.due = now.Add(min(v.Delay, c.settings.maxUnsettled()/2))
+			d.failure.due = now.Add(min(v.Delay, c.settings.maxUnsettled(c.ch.server)/2))
 		}
 	}
 	t := d.failure
@@ -98,7 +98,7 @@ func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o
 		t.nacks++
 	}
 	refused := &settle.RefusedError{Reason: reason, Err: unclassified(err)}
-	f, warning := c.policy.fallback(v, t, never, time.Since(t.since) >= c.settings.maxUnsettled())
+	f, warning := c.policy.fallback(v, t, never, time.Since(t.since) >= c.settings.maxUnsettled(c.ch.server))
 	if f == frameRequeue && c.policy.wouldDestroy(f, &d.native) && !c.policy.pastLimit(&d.native) {
 		c.retryAtLimit(s, i, refused)
 		return
@@ -132,7 +132,7 @@ func (c *consumer) countsInSession(d *delivery) bool {
 // nearTimeout reports whether d should return to the server, before a backoff of the runtime takes it
 // past the consumer timeout.
 func (c *consumer) nearTimeout(d *delivery) bool {
-	return c.settings.timesOut(c.ch.server) && time.Since(c.opened)-d.received >= c.settings.timeout()/3
+	return c.settings.timesOut(c.ch.server) && time.Since(c.opened)-d.received >= c.settings.timeout(c.ch.server)/3
 }
 
 // retryInSession keeps d unacknowledged, and makes Receive return it as its next attempt.
@@ -219,8 +219,8 @@ func (p *policy) fallback(v settle.Verdict, t *copyFailure, never, long bool) (f
 
 // maxUnsettled is how long a session keeps a delivery unsettled by choice. It is well below the
 // consumer timeout, at which the server cancels the consumer or closes the channel.
-func (s *settings) maxUnsettled() time.Duration {
-	return s.timeout() / 2
+func (s *settings) maxUnsettled(server version) time.Duration {
+	return s.timeout(server) / 2
 }
 
 // releaseFrame returns the frame that releases a parked delivery. A dead letter is rejected if the

@@ -27,7 +27,7 @@ func (c *consumer) waitsInSession(d *delivery, v settle.Verdict) bool {
 		return false
 	}
 	waited := time.Since(c.opened) - d.received
-	return waited+v.Delay < min(maxSessionWait, c.settings.maxUnsettled()/2)
+	return waited+v.Delay < min(maxSessionWait, c.settings.maxUnsettled(c.ch.server)/2)
 }
 
 // retainWaiting makes Receive return the claimed delivery d again after the delay. The delivery is
