@@ -240,6 +240,11 @@ type Query struct {
 	// Letter.To would fail with [ErrMayLoseData]. It lets a caller warn before a redrive. A queue on
 	// which a redrive cannot lose data ignores it.
 	OnRisk func(*Letter, error)
+	// OnReadable, if set, announces a deletion. A queue that cannot erase single records then erases all
+	// that it can, including those of earlier deletions. If n of the walk's deleted dead letters are still
+	// readable on the server, it calls OnReadable once, before Walk returns. [Delete] sets it, except in a
+	// dry run.
+	OnReadable func(n int, reason string)
 }
 
 // Tell reports the result for one dead letter to Done, if Done is set.

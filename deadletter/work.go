@@ -114,6 +114,11 @@ type Result struct {
 	Expired  int       // expired messages that a redrive has left in the queue
 	Refused  int       // dead letters that failed and remain in the queue
 	Refusals []Refusal // the first 100 failures
+
+	// Readable is how many of the deleted dead letters other clients can still read from the server, and
+	// ReadableReason says why. Only Kafka, which cannot erase a single record, leaves any.
+	Readable       int
+	ReadableReason string
 }
 
 // Refusal is the failure to redrive or delete one dead letter.
@@ -154,9 +159,17 @@ func Redrive(ctx context.Context, q Queue, f Filter, o Options) (Result, error) 
 func wouldRunExpired(l *Letter, to string) bool { return l.Expired && (to == "" || to == l.To) }
 
 // Delete permanently deletes the dead letters that match f and are present when the call begins. It
-// reports failures as [Redrive] does.
+// reports failures as [Redrive] does. On Kafka some records can stay readable; see [Result].Readable.
 func Delete(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
-	return change(ctx, q, Query{Filter: f}, o, func(*Letter) Action { return ActionDelete })
+	query := Query{Filter: f}
+	var readable int
+	var reason string
+	if !o.DryRun {
+		query.OnReadable = func(n int, why string) { readable, reason = n, why }
+	}
+	r, err := change(ctx, q, query, o, func(*Letter) Action { return ActionDelete })
+	r.Readable, r.ReadableReason = readable, reason
+	return r, err
 }
 
 // change applies the actions of visit, which keeps only expired messages.

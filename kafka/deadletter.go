@@ -23,8 +23,9 @@ const (
 // DeadLetters returns the dead-letter queue (DLQ) on a topic, for use with package deadletter.
 //
 // Kafka cannot delete one record. A redrive or deletion hides the dead letter by writing a marker to
-// the compacted topic with the suffix ".removed", which is created when it is first needed. The record
-// itself stays until retention erases it, and consumers of the dead-letter topic still receive it.
+// the compacted topic with the suffix ".removed", which is created when it is first needed. A deletion
+// also truncates each partition up to its oldest remaining dead letter, if the client has the Delete
+// permission. Other clients can read the remaining records; see [deadletter.Result].Readable.
 //
 // A redrive goes to the [Subscription].RedriveTopic that a dead letter names, or else to its original
 // topic. A redrive into a compacted topic fails with [deadletter.ErrMayLoseData].
@@ -100,7 +101,11 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		return err
 	}
 	err = w.run(ctx, skipping, visit)
-	return cmp.Or(err, w.flush(ctx))
+	err = cmp.Or(err, w.flush(ctx))
+	if len(w.deleted) > 0 || err == nil && query.OnReadable != nil {
+		w.erase(ctx)
+	}
+	return err
 }
 
 // walk is the state of one Walk call.
@@ -115,6 +120,7 @@ type walk struct {
 
 	pending      []walkAction
 	pendingBytes int
+	deleted      []position // by this walk
 }
 
 // walkAction is a redrive or deletion that has not been applied yet.
@@ -225,6 +231,9 @@ func (w *walk) flush(ctx context.Context) error {
 	})
 	ended := err
 	for _, a := range actions {
+		if a.copy == nil && cmp.Or(a.err, err) == nil {
+			w.deleted = append(w.deleted, a.at)
+		}
 		w.query.Tell(a.letter, cmp.Or(a.err, err))
 		if a.err != nil && !settle.IsPermanent(a.err) {
 			ended = cmp.Or(ended, a.err)
