@@ -98,6 +98,14 @@ if [[ ! -e $ranges ]]; then
   echo "$ranges"
 fi
 
+checkpoints=../../../kafka/testdata/checkpoints-4aa82902.json
+if [[ ! -e $checkpoints ]]; then
+  build 4aa82902 checkpointwriter checkpointwriter/*.go jobswriter/app.go brokerdump/kafka_dump.go brokerwriter/main.go writer/crash.go
+  "$scratch/4aa82902/checkpointwriter/checkpointwriter" kafka >"$scratch/dump"
+  mv "$scratch/dump" "$checkpoints"
+  echo "$checkpoints"
+fi
+
 ledger=../../../kafka/testdata/ledger-v1.json
 if [[ ! -e $ledger ]]; then
   mkdir -p "$scratch/ledger" "${ledger%/*}"
