@@ -154,7 +154,7 @@
 // at a stop, it is requeued and handled again. Options.MaxParked limits how many such messages a
 // subscription holds while others continue. On an auto-delete queue, the prefetch does.
 //
-// On a quorum queue without a known dead-letter exchange, a message that has returned twice is replaced
+// On a quorum queue without a known dead-letter exchange, a message that has returned is replaced
 // by a copy, so that no delivery limit drops it. With a single active consumer, Options.Lane or
 // DelayedRetry, that happens only close to the known limit. Copies need the write permission on
 // amq.default. Without it retries still continue, but crashes count toward the limit, and so do stops

@@ -83,8 +83,8 @@ type QuorumQueue struct {
 	AckEach bool
 	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
 	// reach it is split into steps. A longer Options.Timeout fails the start. The default
-	// is 30 minutes, or the queue's x-consumer-timeout. Before RabbitMQ 4.3 only Settings can show that
-	// argument.
+	// is 30 minutes. The queue's x-consumer-timeout overrides it, as on the server. Before RabbitMQ 4.3
+	// only Settings can show that argument.
 	ConsumerTimeout time.Duration
 	// CountHeader is the header that carries the attempt count. The default is [CountHeader].
 	CountHeader string
