@@ -20,8 +20,9 @@ import (
 const (
 	// tableTimeout limits the queries of a page. Those of a confirmation may read every unfinished row.
 	tableTimeout = 2 * listTimeout
-	// inputTime is the format of a datetime-local input.
-	inputTime = "2006-01-02T15:04"
+	// inputTime and inputSecond are the formats of a datetime-local input.
+	inputTime   = "2006-01-02T15:04"
+	inputSecond = inputTime + ":05"
 )
 
 // wholeTables returns a queue that stands for all queues of a table, for each of Options.Tables that can
@@ -172,6 +173,9 @@ func parseInputTime(text string) (time.Time, error) {
 		return time.Time{}, nil
 	}
 	t, err := time.Parse(inputTime, text)
+	if err != nil {
+		t, err = time.Parse(inputSecond, text)
+	}
 	if err != nil || t.Year() < 1970 {
 		return t, inputError{fmt.Errorf("invalid time %q: enter a time in UTC, such as %s", cut(text, excerptSize), time.Now().UTC().Format(inputTime))}
 	}
@@ -277,25 +281,30 @@ func explainTableError(ctx context.Context, err error) error {
 }
 
 // periods returns links that set the filter by time. They have fixed times, so a confirmation selects
-// what the list has shown.
+// what the list has shown. Each period has both ends, because the other tabs keep it, and the times of
+// waiting jobs lie on both sides of the present.
 func periods(at address) []section {
 	to := at.list()
 	to.Since = ""
 	to.Until = ""
 	links := []section{{"Any time", to.String(), at.Since+at.Until == ""}}
-	now := time.Now().UTC()
+	now := time.Now().UTC().Truncate(time.Second)
+	shownSince, _ := parseInputTime(at.Since) // the list reports an invalid time
+	shownUntil, _ := parseInputTime(at.Until)
 	for _, period := range []struct {
 		name   string
 		length time.Duration
 	}{{"hour", time.Hour}, {"day", 24 * time.Hour}, {"week", 7 * 24 * time.Hour}} {
 		text := "Last "
+		since := now.Add(time.Second - period.length) // the period includes the present second
 		if at.State == string(sqlq.JobScheduled) || at.State == string(sqlq.JobRetrying) {
 			text = "Next "
-			to.Until = now.Add(period.length).Format(inputTime)
-		} else {
-			to.Since = now.Add(-period.length).Format(inputTime)
+			since = now
 		}
-		links = append(links, section{text + period.name, to.String(), to.Since == at.Since && to.Until == at.Until})
+		to.Since = since.Format(inputSecond)
+		to.Until = since.Add(period.length).Format(inputSecond)
+		isShown := shownUntil.Sub(shownSince) == period.length && since.Sub(shownSince).Abs() < time.Minute
+		links = append(links, section{text + period.name, to.String(), isShown})
 	}
 	return links
 }
