@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
@@ -32,6 +33,9 @@ type letters struct {
 	Total   int    // all dead letters; 0 if that is unknown or the page is filtered
 	Newest  bool   // the most recent come first
 	Further string // the address of the next page; empty if this is the last
+	// CountErr is why the other pages were counted only in part, so that causes may be missing.
+	CountErr error
+	Hidden   int // the causes of other pages beyond causesShown
 }
 
 // group is the dead letters with one cause.
@@ -130,45 +134,59 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 		next.After = last
 		v.Further = next.String()
 	}
-	isWhole := !more && v.At.After == ""
-	var totals map[string]*action.Cause
-	if !isWhole {
-		totals = v.countAll(ctx, q, query.Preview)
+	var all action.Tally
+	if more || v.At.After != "" {
+		all, v.CountErr = v.countAll(ctx, q, query.Preview)
 	}
-	for _, c := range causes {
-		g := group{table: table{Rows: rows[c], TimeTitle: timeTitle(v.State)}, Whole: isWhole}
-		if total, ok := totals[c.ID]; ok {
-			c = total
-			g.Whole = true
-		}
-		to := v.At.list()
-		to.Cause = c.ID
-		g.Address = to.String()
-		g.Text = reason.Abridge(c.Text, causeSize/2, causeSize/2)
-		g.Count = c.Count
-		v.Groups = append(v.Groups, g)
-	}
+	v.addGroups(causes, rows, all.Sorted())
 	return nil
 }
 
-// countAll returns the causes of all pages by their IDs. It returns nil if counting fails, or takes longer
-// than countTime.
-func (v *letters) countAll(ctx context.Context, q deadletter.Queue, preview int) map[string]*action.Cause {
+// addGroups lists the causes of this page with their rows, and then the most frequent causes that only
+// the count of all pages has found.
+func (v *letters) addGroups(onPage []*action.Cause, rows map[*action.Cause][]row, counted []*action.Cause) {
+	add := func(c *action.Cause, rows []row) {
+		to := v.At.list()
+		to.Cause = c.ID
+		v.Groups = append(v.Groups, group{
+			Rows: rows, TimeTitle: timeTitle(v.State), Address: to.String(),
+			Text: reason.Abridge(c.Text, causeSize/2, causeSize/2), Count: c.Count, Whole: v.CountErr == nil,
+		})
+	}
+	elsewhere := make(map[string]*action.Cause)
+	for _, c := range counted {
+		elsewhere[c.ID] = c
+	}
+	for _, c := range onPage {
+		if total := elsewhere[c.ID]; total != nil && total.Count >= c.Count {
+			add(total, rows[c])
+		} else {
+			add(c, rows[c])
+		}
+		delete(elsewhere, c.ID)
+	}
+	counted = slices.DeleteFunc(counted, func(c *action.Cause) bool { return elsewhere[c.ID] == nil })
+	v.Hidden = max(len(counted)-causesShown, 0)
+	for _, c := range counted[:len(counted)-v.Hidden] {
+		add(c, nil)
+	}
+}
+
+var errCountTime = errors.New("counting stopped at its time limit")
+
+// countAll counts the causes of all pages for up to countTime. After an error, it returns those that it
+// has found.
+func (v *letters) countAll(ctx context.Context, q deadletter.Queue, preview int) (tally action.Tally, err error) {
 	ctx, cancel := context.WithTimeout(ctx, countTime)
 	defer cancel()
-	var tally action.Tally
-	err := q.Walk(ctx, deadletter.Query{Filter: v.At.letterFilter(), Preview: min(preview, 1)}, func(l *deadletter.Letter) deadletter.Action {
+	err = q.Walk(ctx, deadletter.Query{Filter: v.At.letterFilter(), Preview: min(preview, 1)}, func(l *deadletter.Letter) deadletter.Action {
 		tally.Add(action.OfLetter(l))
 		return deadletter.ActionKeep
 	})
-	if err != nil {
-		return nil
+	if err != nil && ctx.Err() != nil {
+		err = errCountTime
 	}
-	byID := make(map[string]*action.Cause)
-	for _, c := range tally.Sorted() {
-		byID[c.ID] = c
-	}
-	return byID
+	return tally, err
 }
 
 // walkNewest walks the newest dead letters first. If the broker cannot do that, it walks the oldest
