@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -15,6 +16,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -38,6 +40,7 @@ type editor struct {
 	Back, Form  string // addresses
 	Cause, Text string
 	Type        string
+	Ticket      ticket
 	NotJSON     bool  // the submitted body was rejected because it is not valid JSON
 	Risk        error // why a redrive could lose data, or nil
 	Err         error
@@ -50,8 +53,9 @@ type foundLetter struct {
 	risk  error // why a redrive could lose data, or nil
 }
 
-// getLetter returns the dead letter at.Letter. If it reports false, it has answered the request.
-func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at address) (l foundLetter, ok bool) {
+// getLetter returns the dead letter at.Letter. If it reports false, it has answered the request. t is the
+// ticket of a submitted form, or empty.
+func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at address, t ticket) (l foundLetter, ok bool) {
 	var err error
 	if l.queue, err = h.deadLetters(q); err != nil {
 		h.refuse(w, r, http.StatusNotFound, err.Error())
@@ -60,7 +64,12 @@ func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at 
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
 	l.Letter, err = deadletter.Get(ctx, l.queue.reportingRisk(&l.risk), at.Letter)
+	// The ticket is checked after the read, because a concurrent submission of the form may have removed the
+	// dead letter just before it.
 	switch {
+	case t != "" && h.isUsed(r.Context(), t):
+		h.showSubmitted(w, r, http.StatusConflict, at, t)
+		return l, false
 	case errors.Is(err, deadletter.ErrNotFound):
 		h.refuse(w, r, http.StatusNotFound, "This message is no longer a dead letter: it was redriven or deleted.")
 	case err != nil:
@@ -70,7 +79,7 @@ func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at 
 }
 
 func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at address) {
-	l, ok := h.getLetter(w, r, q, at)
+	l, ok := h.getLetter(w, r, q, at, "")
 	if !ok {
 		return
 	}
@@ -136,7 +145,7 @@ func (h *handler) editor(r *http.Request, at address, l foundLetter, text string
 	at.Version = ""
 	return editor{
 		frame: h.frame("Edit and redrive", r), Back: at.String(), Form: form, Cause: display.Cut(l.Cause, causeSize),
-		Text: text, Type: cut(l.Message.Type, excerptSize), Risk: l.risk,
+		Text: text, Type: cut(l.Message.Type, excerptSize), Risk: l.risk, Ticket: newTicket(),
 	}
 }
 
@@ -161,7 +170,8 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		h.fail(w, r, inputError{errors.New(`editing needs the address of one dead letter and the form field "body"`)})
 		return
 	}
-	l, ok := h.getLetter(w, r, q, at)
+	t, invalid := readTicket(r.PostFormValue(ticketField))
+	l, ok := h.getLetter(w, r, q, at, t)
 	if !ok {
 		return
 	}
@@ -170,15 +180,21 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		return
 	}
 	view := h.editor(r, at, l, r.PostFormValue("body"))
+	view.Ticket = cmp.Or(t, view.Ticket)
 	body := editedBody(l.Message.Body, view.Text)
 	switch err := json.Unmarshal(body, new(json.RawMessage)); {
 	case isStale(at, l):
 		view.Err = errStaleEdit
+	case invalid != nil:
+		view.Err = inputError{errors.New("nothing was redriven: the form had expired; save it again")}
 	case err != nil && json.Valid(l.Message.Body) && r.PostFormValue("anyway") == "":
 		view.NotJSON = true
 		view.Err = inputError{errors.New("nothing was redriven: the original is JSON, but the edited text is not: " + err.Error())}
+	case !h.useTicket(r.Context(), t):
+		h.showSubmitted(w, r, http.StatusConflict, at, t)
+		return
 	default:
-		view.Err = h.redriveEdited(r.Context(), l, deadletter.Edit{Body: body, AllowLoss: allowsLoss(r)})
+		view.Err = h.redriveEdited(r.Context(), l, deadletter.Edit{Body: body, AllowLoss: allowsLoss(r)}, view.Ticket)
 	}
 	if errors.Is(view.Err, errStaleEdit) {
 		h.render(w, http.StatusConflict, "edit", view)
@@ -193,14 +209,26 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 	redirect(w, back.String())
 }
 
-// redriveEdited applies an edit, unless the dead letter has changed since it was read.
-func (h *handler) redriveEdited(ctx context.Context, l foundLetter, edit deadletter.Edit) error {
+// redriveEdited applies an edit, unless the dead letter has changed since it was read. It records the
+// edit as an operation, so that a repeated submission can show its result.
+func (h *handler) redriveEdited(ctx context.Context, l foundLetter, edit deadletter.Edit, t ticket) (err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 6*listTimeout)
 	defer cancel()
+	made := &work{id: string(t), place: "edit " + rand.Text(), action: redrive, total: 1, cancel: cancel, done: make(chan struct{})}
+	h.begin(made) // no other operation has its place
+	defer func() {
+		defer close(made.done)
+		if err != nil {
+			h.returnTicket(ctx, t)
+			made.end(action.Result{}, err)
+		} else {
+			made.end(action.Result{Done: 1}, nil)
+		}
+	}()
 	if !l.At.IsZero() {
 		edit.Until = l.At.Add(time.Nanosecond)
 	}
-	err := deadletter.RedriveEdited(ctx, l.queue, l.ID, edit)
+	err = deadletter.RedriveEdited(ctx, l.queue, l.ID, edit)
 	if errors.Is(err, deadletter.ErrNotFound) {
 		return errStaleEdit
 	}

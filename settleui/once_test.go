@@ -183,7 +183,7 @@ func TestEdit_RefusesAFormThatIsOlderThanTheDeadLetter(t *testing.T) {
 				d.await(sqlq.JobDead, 1)
 				stale := v.open(d.at("letter", "1")).follow("Edit and redrive")
 				time.Sleep(time.Second)
-				assert.Contains(t, stale.submit("body", body).text(), "1 dead letter redriven")
+				assert.Contains(t, v.open(stale.address).submit("body", body).text(), "1 dead letter redriven")
 				d.await(sqlq.JobDead, 1)
 
 				refused := stale.submit("body", "my work")
