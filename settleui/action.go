@@ -56,6 +56,18 @@ func (b *button) Do() string {
 // Danger reports whether the action cannot be undone.
 func (b *button) Danger() bool { return b.kind.Destroys() }
 
+// follows returns the states in which the action still applies to a job that the user has named in a
+// state. A job that only becomes due is the same job, and so is a running one that now waits for a retry.
+func (b *button) follows(state sqlq.JobState) sqlq.JobState {
+	switch {
+	case b == cancelJobs && state == sqlq.JobRunning:
+		return sqlq.JobUnfinished
+	case (b == cancelJobs || b == setPriority) && sqlq.JobWaiting.Includes(state):
+		return sqlq.JobWaiting
+	}
+	return state
+}
+
 // actions returns the actions that apply to the jobs of q in a state.
 func (q queue) actions(state string) (all []*button) {
 	switch sqlq.JobState(state) {

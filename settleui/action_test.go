@@ -34,15 +34,16 @@ func TestActions_ChangeOnlyTheSelectedJobs(t *testing.T) {
 		assert.Contains(t, v.post(d.at("state", "ready"), "ask", "priority", "pick", "2").confirm("priority", "9"), "1 job reprioritized")
 		assert.Equal(t, []string{"2", "1"}, v.open(d.at("state", "ready")).ids())
 
+		require.NoError(t, d.emails.Cancel(t.Context(), "1"))
 		page = v.post(list, "ask", "cancel", "pick", "1", "pick", "3", "pick", "4")
 		assert.Contains(t, page.text(), "Cancel 2 scheduled jobs?")
-		assert.Contains(t, page.text(), "no longer scheduled were left out")
-		require.NoError(t, d.emails.Reschedule(t.Context(), "4", 0))
+		assert.Contains(t, page.text(), "no longer waiting were left out")
+		d.exec("UPDATE jobs SET locked_until = retry_after, retry_after = created_at WHERE id = 4")
 		result := page.confirm()
 		assert.Contains(t, result, "1 job cancelled")
 		assert.Contains(t, result, "1 job could not be cancelled: the job had changed its state")
 		assert.Equal(t, []string{"5"}, v.open(list).ids())
-		assert.Equal(t, 3, d.count(sqlq.JobReady))
+		assert.Equal(t, 1, d.count(sqlq.JobReady))
 
 		for _, want := range []string{`asked=run .*ids="\[1 2\]" done=2`, `asked=priority .*priority=9 done=1`, `asked=cancel .*done=1 refused=1`} {
 			assert.Regexp(t, `msg="jobs changed from web UI" .*`+want, d.log.String())
@@ -155,7 +156,7 @@ func TestEdit_RedrivesTheNewBody(t *testing.T) {
 		require.Len(t, sent, 1)
 		assert.Equal(t, "{\n\"to\":\"ann@example.com\"}", string(sent[0].Body))
 		assert.Equal(t, "welcome", sent[0].Type)
-		assert.Equal(t, http.StatusNotFound, editor.submit("body", "{}").code, "a second submission redrives nothing")
+		assert.Equal(t, http.StatusConflict, editor.submit("body", "{}").code, "a second submission redrives nothing")
 		assert.Equal(t, 1, strings.Count(log.String(), "dead letter edited and redriven from web UI"))
 
 		assert.NotContains(t, v.open(dead("letter", "2")).text(), "Edit")

@@ -34,6 +34,8 @@ type confirmation struct {
 	Count       int
 	Note        string
 	Waiting     string // the address that confirms the action for all waiting states, or empty
+	MayMove     bool   // the form names no jobs, so it misses those that move to another state
+	Running     string // the address of the matching jobs that a cancel leaves because they run, or empty
 	Risk        error  // why the action could lose data, or nil
 	Shared      string // the warning that a redrive moves the dead letters of other queues too
 }
@@ -97,6 +99,17 @@ func (h *handler) plan(request context.Context, q queue, at address, t ticket, c
 	if err != nil {
 		return err
 	}
+	if len(at.Picks) > 0 {
+		s.States = []sqlq.JobState{c.Action.follows(s.State)}
+	}
+	if c.Action == cancelJobs && at.selectsAllWaiting() {
+		opened, err := s.Now(ctx)
+		if err != nil {
+			return err
+		}
+		c.Hidden = []figure{{openedField, opened}, {unfinishedField, "on"}}
+		c.Running = q.runningList(at)
+	}
 	review := action.Review{Portable: true, Sample: max(sampleSize, len(at.Picks)), Preview: previewSize}
 	plan, err := s.Plan(ctx, action.Change{Kind: c.Action.kind}, &review)
 	if err != nil && q.whole != nil {
@@ -106,7 +119,7 @@ func (h *handler) plan(request context.Context, q queue, at address, t ticket, c
 	}
 	ctx, cancel = context.WithTimeout(request, listTimeout) // planning may have used all its time
 	defer cancel()
-	c.Hidden = boundFields(s, plan.Bounds, t)
+	c.Hidden = append(c.Hidden, boundFields(s, plan.Bounds, t)...)
 	h.showSample(ctx, q, at, plan, c)
 	c.describeSelection(q, at, plan)
 	c.word(ctx, q, at, plan)
@@ -172,14 +185,20 @@ func (c *confirmation) describeSelection(q queue, at address, plan *action.Plan)
 		to.Ask = at.Ask
 		to.Ticket = string(newTicket())
 		c.Waiting = to.String()
+		c.MayMove = len(plan.Bounds.IDs) == 0
 	}
 }
 
 // word writes the request, and the note about its count.
 func (c *confirmation) word(ctx context.Context, q queue, at address, plan *action.Plan) {
 	noun := c.Action.Noun
+	state := sqlq.JobState(at.State)
+	covered := c.Action.follows(state)
+	if len(at.Picks) > 0 && slices.ContainsFunc(plan.Jobs, func(j action.Job) bool { return !state.Includes(j.Status) }) {
+		state = covered
+	}
 	if !at.isDead() {
-		noun = at.State + " " + noun
+		noun = string(state) + " " + noun
 	}
 	c.Count = plan.Count
 	objects := many(c.Count, noun)
@@ -196,7 +215,7 @@ func (c *confirmation) word(ctx context.Context, q queue, at address, plan *acti
 		c.Note = "At least " + objects + " matched; counting stopped there."
 		objects = "all matching " + noun + "s"
 	case len(plan.LeftOut) > 0 && len(plan.Skipped) == 0:
-		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
+		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", covered)
 	}
 	if len(plan.Queues) > 0 {
 		objects += " in " + many(len(plan.Queues), "queue")

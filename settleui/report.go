@@ -22,7 +22,11 @@ type report struct {
 	Action               *button
 	Total, Done, Refused int
 	Expired              int // dead letters that a redrive has left
+	Unreached            int // confirmed, but without an outcome because of Err
 	Refusals             []refusal
+	Unfinished           int    // the matching jobs that a cancel has left
+	Named                string // the first of those jobs; empty if it ran in another process
+	RunningList          string // the address of the matching jobs that are running, or empty
 	Err                  string
 	Running              bool
 	Ended                time.Time // zero if it is running or ran in another process
@@ -42,10 +46,12 @@ func (w *work) report() report {
 	t := w.result
 	err := w.err
 	ended := w.ended
+	unfinished := w.unfinished
+	named := w.named
 	w.mu.Unlock()
 	r := report{
-		id: w.id, Action: w.action, Total: cmp.Or(t.Total, w.total), Done: t.Done, Refused: t.Skipped + t.Failed + t.Missing, Expired: t.Expired,
-		Running: ended.IsZero(), Ended: ended,
+		id: w.id, Action: w.action, Total: max(t.Total, w.total), Done: t.Done, Refused: t.Skipped + t.Failed + t.Missing, Expired: t.Expired,
+		Running: ended.IsZero(), Ended: ended, Unfinished: unfinished, Named: named, RunningList: w.runningList,
 	}
 	switch excess, isExcess := errors.AsType[*action.ExcessError](err); {
 	case errors.Is(err, context.Canceled):
@@ -56,8 +62,15 @@ func (w *work) report() report {
 	case err != nil:
 		r.Err = err.Error()
 	}
-	if t.Missing > 0 {
+	if err != nil && t.Handled() > 0 {
+		r.Unreached = max(r.Total-t.Handled(), 0)
+	}
+	switch {
+	case t.Missing == 0:
+	case w.action.Noun == redrive.Noun:
 		r.Refusals = []refusal{{"the dead letter had already been redriven or deleted", t.Missing}}
+	default:
+		r.Refusals = []refusal{{action.ErrMoved.Error(), t.Missing}}
 	}
 	for _, e := range t.Refusals {
 		why := refusalText(e)
@@ -68,7 +81,22 @@ func (w *work) report() report {
 		}
 		r.Refusals[i].Count++
 	}
+	if rest := t.Skipped + t.Failed - len(t.Refusals); rest > 0 {
+		r.Refusals = append(r.Refusals, refusal{"further reasons were not kept", rest})
+	}
 	return r
+}
+
+// nameJobs lists the IDs and states of up to maxTicks jobs.
+func nameJobs(jobs []action.Job) string {
+	var names []string
+	for _, job := range jobs[:min(len(jobs), maxTicks)] {
+		names = append(names, fmt.Sprintf("#%s (%s)", cut(job.ID, excerptSize), job.Status))
+	}
+	if rest := len(jobs) - len(names); rest > 0 {
+		names = append(names, "and "+number(rest)+" more")
+	}
+	return strings.Join(names, ", ")
 }
 
 // refusalText words the usual reasons without the job's id, so that a report can count them.
@@ -90,8 +118,11 @@ func refusalText(e action.Refusal) string {
 // them. It holds no free text, because anyone can write a link.
 func (r report) summary() string {
 	text := fmt.Sprintf("%s.%s.%d.%d.%t", r.id, r.Action.Do(), r.Done, r.Refused, r.Err != "")
-	if r.Expired > 0 {
+	if r.Expired > 0 || r.Unfinished > 0 {
 		text += "." + strconv.Itoa(r.Expired)
+	}
+	if r.Unfinished > 0 {
+		text += "." + strconv.Itoa(r.Unfinished)
 	}
 	return text
 }
@@ -99,18 +130,17 @@ func (r report) summary() string {
 // parseSummary reverses summary. It returns nil for anything else.
 func parseSummary(text string) *report {
 	fields := strings.Split(text, ".")
-	if len(fields) == 5 {
-		fields = append(fields, "0")
-	}
-	if len(fields) != 6 {
+	if len(fields) < 5 || len(fields) > 7 {
 		return nil
 	}
+	fields = append(fields, "0", "0") // the last two counts are optional
+	unfinished, unfinishedErr := strconv.Atoi(fields[6])
 	expired, expiredErr := strconv.Atoi(fields[5])
 	done, doneErr := strconv.Atoi(fields[2])
 	refused, refusedErr := strconv.Atoi(fields[3])
 	for _, a := range []*button{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
-		if a.Do() == fields[1] && doneErr == nil && refusedErr == nil && expiredErr == nil {
-			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired}
+		if a.Do() == fields[1] && cmp.Or(doneErr, refusedErr, expiredErr, unfinishedErr) == nil {
+			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired, Unfinished: unfinished}
 			if fields[4] == "true" {
 				r.Err = endedEarlyText
 			}
@@ -128,6 +158,7 @@ func (h *handler) latestReport(q queue, at address) *report {
 		if w := h.findWork(place, linked.id); w != nil && linked.id != "" {
 			return h.sees.report(w.report())
 		}
+		linked.RunningList = q.runningList(at)
 		return linked
 	}
 	w := h.findWork(place, "")

@@ -47,7 +47,17 @@ type submission struct {
 	action.Selection
 	change action.Change
 	ticket ticket
+	// opened is the table's AsOf when the confirmation was opened.
+	opened string
+	// namesUnfinished asks for the matching jobs that a cancel leaves.
+	namesUnfinished bool
 }
+
+// The fields of a form for those of a submission.
+const (
+	openedField     = "opened"
+	unfinishedField = "unfinished"
+)
 
 // readSubmission parses the POST of a confirmation, or of the page of one dead letter.
 func (h *handler) readSubmission(r *http.Request, q queue, at address, b *button) (s submission, err error) {
@@ -79,6 +89,11 @@ func (h *handler) readSubmission(r *http.Request, q queue, at address, b *button
 	s.Within = &bounds
 	s.AllowLoss = allowsLoss(r)
 	s.change.Kind = b.kind
+	s.opened = r.PostFormValue(openedField)
+	s.namesUnfinished = b == cancelJobs && r.PostForm.Has(unfinishedField)
+	if len(bounds.IDs) > 0 {
+		s.States = []sqlq.JobState{b.follows(s.State)}
+	}
 	if b == setPriority {
 		if s.change.Priority, err = strconv.Atoi(r.PostFormValue("priority")); err != nil {
 			return s, inputError{fmt.Errorf("invalid priority %q: enter a whole number", cut(r.PostFormValue("priority"), excerptSize))}
@@ -87,13 +102,41 @@ func (h *handler) readSubmission(r *http.Request, q queue, at address, b *button
 	return s, nil
 }
 
-// apply makes the confirmed plan again, and applies it.
-func (s submission) apply(ctx context.Context, progress func(action.Result)) (action.Result, error) {
+// apply makes the confirmed plan again, and applies it. Unless it fails, the result accounts for the
+// confirmed count.
+func (s submission) apply(ctx context.Context, progress func(action.Result)) (r action.Result, unfinished []action.Job, err error) {
 	plan, err := s.Plan(ctx, s.change, nil)
 	if err != nil {
-		return action.Result{}, err
+		return r, nil, err
 	}
-	return plan.Apply(ctx, progress)
+	if r, err = plan.Apply(ctx, progress); err != nil {
+		return r, nil, err
+	}
+	// A large confirmation names no rows, so the new plan does not know those that have stopped matching.
+	r.Missing += max(s.Within.Count-r.Handled(), 0)
+	if s.namesUnfinished {
+		unfinished, err = plan.Unfinished(ctx, s.opened, r)
+	}
+	return r, unfinished, err
+}
+
+// selectsAllWaiting reports whether a confirmation covers the waiting jobs that match its filters, in
+// any of their states, and whether running jobs can match these filters too.
+func (a address) selectsAllWaiting() bool {
+	return len(a.Picks) == 0 && (a.State == string(sqlq.JobWaiting) || a.Due && a.HasCause())
+}
+
+// runningList returns the address of the running jobs that match the filters of at. It is empty if the
+// table cannot list running jobs.
+func (q queue) runningList(at address) string {
+	if q.jobs == nil {
+		return ""
+	}
+	switch q.jobs.Table().Form.(type) {
+	case nil, sqlq.Lease:
+		return at.inState(string(sqlq.JobRunning)).String()
+	}
+	return ""
 }
 
 // boundFields returns the hidden fields that readSubmission reads.

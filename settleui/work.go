@@ -23,17 +23,20 @@ const (
 // work is a running or finished operation on jobs or dead letters. It continues when the browser
 // leaves. It ends with the process, which loses nothing.
 type work struct {
-	id     string
-	place  string // the Name of the queue or dead-letter queue
-	action *button
-	total  int // as confirmed; 0 if unknown
-	cancel context.CancelFunc
-	done   chan struct{} // closed when it has ended
+	id          string
+	place       string // the Name of the queue or dead-letter queue
+	action      *button
+	total       int    // as confirmed; 0 if unknown
+	runningList string // the address of the running jobs that match its filters, or empty
+	cancel      context.CancelFunc
+	done        chan struct{} // closed when it has ended
 
-	mu     sync.Mutex // guards the fields below
-	result action.Result
-	err    error
-	ended  time.Time
+	mu         sync.Mutex // guards the fields below
+	result     action.Result
+	unfinished int    // the matching jobs that a cancel has left
+	named      string // the first of them
+	err        error
+	ended      time.Time
 }
 
 // startWork applies an action to the jobs or dead letters that the address and the form select.
@@ -53,6 +56,7 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	made := &work{id: string(cmp.Or(s.ticket, newTicket())), place: h.placeOf(q, at), action: b, total: s.Within.Count, cancel: cancel, done: make(chan struct{})}
+	made.runningList = q.runningList(at)
 	if !h.begin(made) {
 		cancel()
 		h.returnTicket(r.Context(), s.ticket)
@@ -64,7 +68,8 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 	go func() {
 		defer close(made.done)
 		defer cancel()
-		result, err := s.apply(ctx, made.update)
+		result, unfinished, err := s.apply(ctx, made.update)
+		made.leave(unfinished)
 		if isIncomplete := err != nil || result.Failed > 0; result.Done == 0 || isIncomplete && q.mayResume(b) {
 			h.returnTicket(ctx, s.ticket)
 		}
@@ -72,7 +77,7 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		if at.isDead() {
 			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "expired", t.Expired, "error", made.err)
 		} else {
-			logger.InfoContext(ctx, "jobs changed from web UI", "done", t.Done, "refused", t.Refused, "error", made.err)
+			logger.InfoContext(ctx, "jobs changed from web UI", "done", t.Done, "refused", t.Refused, "unfinished", t.Unfinished, "error", made.err)
 		}
 	}()
 	showEnd(w, r, at, made)
@@ -253,6 +258,15 @@ func (w *work) update(r action.Result) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.result = r
+}
+
+// leave records the matching jobs that a cancel has left.
+func (w *work) leave(jobs []action.Job) {
+	named := nameJobs(jobs)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.unfinished = len(jobs)
+	w.named = named
 }
 
 func (w *work) end(result action.Result, err error) report {
