@@ -96,7 +96,10 @@ func TestReport_AccountsForEveryConfirmedJobAndDeadLetter(t *testing.T) {
 				if c.state == "dead" {
 					d.exec("UPDATE jobs SET attempt = 2, retry_after = created_at")
 				}
-				asked := d.consume(nil).post(at("state", c.state), "ask", c.ask, "all", "on")
+				o := actionOptions()
+				o.Tables = []sqlq.Browser{d.emails}
+				v := &visitor{t: t, page: idle(t, d.emails, "emails.dead", o).page}
+				asked := v.post(at("state", c.state), "ask", c.ask, "all", "on")
 				d.exec("DELETE FROM jobs WHERE id <= 150")
 				assert.Regexp(t, c.want, asked.confirm())
 			})

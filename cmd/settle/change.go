@@ -22,10 +22,24 @@ type change struct {
 // asks reports whether the user must confirm a change.
 func (s *shell) asks(c change) bool { return c.question != "" && !s.yes && !s.dryRun }
 
+// outcome is the result of a change.
+type outcome struct {
+	action.Result
+	unfinished []action.Job // the matching jobs that a cancel has left
+}
+
 // carryOut plans a change, asks for confirmation, and applies it. subject names the queue unless -queue
 // selects several. expected is the number of objects for the progress bar, or 0 if the plan must count them.
-func (s *shell) carryOut(ctx context.Context, sel selection, c change, subject string, expected int) (r action.Result, err error) {
+func (s *shell) carryOut(ctx context.Context, sel selection, c change, subject string, expected int) (r outcome, err error) {
 	c.DryRun = s.dryRun
+	// A cancel by filter alone is meant to stop every match, but it covers only the waiting jobs.
+	namesUnfinished := c.Kind == action.Cancel && len(sel.States) == 0 && len(sel.IDs) == 0
+	var asOf string
+	if namesUnfinished {
+		if asOf, err = sel.Now(ctx); err != nil {
+			return r, err
+		}
+	}
 	step, end := s.progress("selecting", expected)
 	var review *action.Review
 	if s.asks(c) && s.interactive {
@@ -63,13 +77,16 @@ func (s *shell) carryOut(ctx context.Context, sel selection, c change, subject s
 	step, end = s.progress("changing", expected)
 	defer end()
 	shown := len(plan.LeftOut)
-	r, err = plan.Apply(ctx, func(r action.Result) {
+	r.Result, err = plan.Apply(ctx, func(r action.Result) {
 		for ; shown < r.Handled(); shown++ {
 			step()
 		}
 	})
 	if left := r.Total - r.Handled(); err != nil && left > 0 && sel.DeadLetters == nil {
 		err = fmt.Errorf("%w; run the command again for the remaining %s", err, c.objects(left))
+	}
+	if err == nil && namesUnfinished {
+		r.unfinished, err = plan.Unfinished(ctx, asOf, r.Result)
 	}
 	return r, err
 }

@@ -78,7 +78,7 @@ func (s *shell) changeDead(ctx context.Context, sel selection, names deadNames, 
 			return err
 		}
 	}
-	return cmp.Or(err, s.reportDead(d.name, c, r, len(d.IDs) > 0 || s.asks(c)))
+	return cmp.Or(err, s.reportDead(d.name, c, r.Result, len(d.IDs) > 0 || s.asks(c)))
 }
 
 // checkDestination rejects a redrive to a queue that nobody reads.

@@ -146,7 +146,7 @@ func (q *jobQueue) checkChange(ctx context.Context, c action.Change) error {
 }
 
 // reportJobs prints the result of a change. named reports that the jobs were given by ID.
-func (s *shell) reportJobs(c change, r action.Result, named bool) error {
+func (s *shell) reportJobs(c change, r outcome, named bool) error {
 	// A job that a filter selected, and that has moved on since, no longer needs to be made due.
 	skipFails := named || c.Kind != action.RunNow
 	found := false
@@ -161,18 +161,34 @@ func (s *shell) reportJobs(c change, r action.Result, named bool) error {
 	if len(r.OpenBatches) > 0 {
 		fields["open_batches"] = r.OpenBatches
 	}
-	if err := s.printResult(c, r, "job", fields); err != nil {
+	isUnfinished := make(map[string]bool)
+	var unfinished []map[string]any
+	for _, job := range r.unfinished {
+		isUnfinished[job.ID] = true
+		unfinished = append(unfinished, map[string]any{"job": job.ID, "state": job.Status})
+	}
+	if len(unfinished) > 0 {
+		fields["unfinished"] = unfinished
+	}
+	if err := s.printResult(c, r.Result, "job", fields); err != nil {
 		return err
 	}
 	for _, id := range r.OpenBatches {
 		s.note("batch %s is still open, and a deleted completion job may have been meant to close it; see settle batches close", id)
 	}
 	for _, e := range r.Refusals {
-		if !s.json && (skipFails || !e.Skipped) {
+		if !s.json && (!e.Skipped || skipFails && !isUnfinished[e.ID]) {
 			s.note("job %s not %s: %v", line(e.ID, wide), c.done, e.Err)
 		}
 	}
+	for _, job := range r.unfinished {
+		if !s.json {
+			s.note("job %s not %s: it is %s", line(job.ID, wide), c.done, job.Status)
+		}
+	}
 	switch {
+	case len(unfinished) > 0:
+		return partialError(count(len(unfinished), "matching job is", "matching jobs are") + " still unfinished; repeat the command with -state waiting,running")
 	case named && r.Skipped > 0 && !found:
 		return fmt.Errorf("%s: %w; settle jobs list prints the IDs", count(r.Skipped, "ID", "IDs"), noSuchJob{})
 	case skipFails && r.Skipped > 0:

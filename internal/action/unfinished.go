@@ -1,6 +1,7 @@
 package action
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -28,7 +29,8 @@ func (s Selection) anyQueue() sqlq.Browser {
 
 // Unfinished returns the waiting and running jobs that match the filters of a plan after it has cancelled
 // its jobs with the result r. It ignores the plan's states and IDs. asOf is a value of [Selection.Now], and
-// excludes the jobs that were enqueued later. The jobs have only the fields ID and Status.
+// excludes the jobs that were enqueued later. The jobs are sorted by ID, and have only the fields
+// ID and Status.
 func (p *Plan) Unfinished(ctx context.Context, asOf string, r Result) ([]Job, error) {
 	all, err := p.findUnfinished(ctx, asOf, r)
 	if err != nil {
@@ -58,10 +60,11 @@ func (p *Plan) findUnfinished(ctx context.Context, asOf string, r Result) (all [
 	}
 	var ids []string
 	for _, part := range found {
-		for _, id := range unseen(seen, part.IDs) {
-			ids = append(ids, id)
-			all = append(all, Job{ID: id, Status: sqlq.JobUnfinished})
-		}
+		ids = append(ids, unseen(seen, part.IDs)...)
+	}
+	slices.SortFunc(ids, func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) })
+	for _, id := range ids {
+		all = append(all, Job{ID: id, Status: sqlq.JobUnfinished})
 	}
 	table, canRead := s.anyQueue().(stateReader)
 	if !canRead || len(ids) == 0 {
