@@ -51,6 +51,8 @@ type address struct {
 	Picks []string // with Ask: the selected ids; without any, all that match
 	// Ticket, with Ask, keeps the confirmation the same one when the browser goes back to it.
 	Ticket string
+	// Opened, with Ask, is the table's AsOf when the user chose to run jobs again.
+	Opened string
 
 	Work    string // the id of an operation; empty means the latest one on the dead letters
 	Working bool   // Work is given
@@ -98,6 +100,7 @@ func (a *address) parameters() []parameter {
 		{"version", &a.Version, nil},
 		{"ask", &a.Ask, nil},
 		{ticketField, &a.Ticket, nil},
+		{openedField, &a.Opened, nil},
 		{"work", &a.Work, &a.Working},
 		{"hop", &a.Hop, nil},
 		{"result", &a.Result, nil},

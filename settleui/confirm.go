@@ -51,7 +51,25 @@ func (h *handler) ask(w http.ResponseWriter, r *http.Request, at address, do str
 			return
 		}
 	}
+	if do == runAgain.Do() {
+		var err error
+		if to.Opened, err = h.now(r.Context(), at); err != nil {
+			h.fail(w, r, err)
+			return
+		}
+	}
 	redirect(w, to.String())
+}
+
+// now returns the present AsOf of the table of the list at. It is empty for a broker's queue.
+func (h *handler) now(ctx context.Context, at address) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	q, err := h.findAt(ctx, at)
+	if err != nil || q.jobs == nil {
+		return "", err
+	}
+	return action.Selection{Queue: q.jobs}.Now(ctx)
 }
 
 func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -102,12 +120,17 @@ func (h *handler) plan(request context.Context, q queue, at address, t ticket, c
 	if len(at.Picks) > 0 {
 		s.States = []sqlq.JobState{c.Action.follows(s.State)}
 	}
-	if c.Action == cancelJobs && at.selectsAllWaiting() {
-		opened, err := s.Now(ctx)
-		if err != nil {
+	namesUnfinished := c.Action == cancelJobs && at.selectsAllWaiting()
+	if (namesUnfinished || c.Action == runAgain) && at.Opened == "" {
+		if at.Opened, err = s.Now(ctx); err != nil {
 			return err
 		}
-		c.Hidden = []figure{{openedField, opened}, {unfinishedField, "on"}}
+	}
+	if at.Opened != "" {
+		c.Hidden = append(c.Hidden, figure{openedField, at.Opened})
+	}
+	if namesUnfinished {
+		c.Hidden = append(c.Hidden, figure{unfinishedField, "on"})
 		c.Running = q.runningList(at)
 	}
 	review := action.Review{Portable: true, Sample: max(sampleSize, len(at.Picks)), Preview: previewSize}
@@ -192,13 +215,14 @@ func (c *confirmation) describeSelection(q queue, at address, plan *action.Plan)
 // word writes the request, and the note about its count.
 func (c *confirmation) word(ctx context.Context, q queue, at address, plan *action.Plan) {
 	noun := c.Action.Noun
-	state := sqlq.JobState(at.State)
-	covered := c.Action.follows(state)
-	if len(at.Picks) > 0 && slices.ContainsFunc(plan.Jobs, func(j action.Job) bool { return !state.Includes(j.Status) }) {
-		state = covered
-	}
-	if !at.isDead() {
-		noun = string(state) + " " + noun
+	listed := at.jobFilter().State
+	covered := c.Action.follows(listed)
+	switch {
+	case at.isDead():
+	case len(at.Picks) > 0 && slices.ContainsFunc(plan.Jobs, func(j action.Job) bool { return !listed.Includes(j.Status) }):
+		noun = string(covered) + " " + noun
+	default:
+		noun = at.State + " " + noun
 	}
 	c.Count = plan.Count
 	objects := many(c.Count, noun)

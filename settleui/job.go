@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"time"
 
+	"github.com/settlemq/settle/internal/action"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -14,6 +16,7 @@ type job struct {
 	details
 	ID, State string
 	Actions   []*button
+	RanAgain  time.Time // when a copy was last enqueued; zero if that is not recorded
 }
 
 func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -39,6 +42,12 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 		return
 	}
 	view := job{ID: j.ID, State: string(j.Status)}
+	if copies, ok := action.ReaderOf(q.jobs).(action.CopyFinder); ok && j.Status == sqlq.JobCompleted {
+		if view.RanAgain, err = copies.LastCopy(ctx, &j); err != nil {
+			h.fail(w, r, err)
+			return
+		}
+	}
 	view.frame = h.frame("Job", r)
 	view.Back = q.listOf(j.Status)
 	view.BackText = q.Label + ": " + view.State + " jobs"

@@ -45,7 +45,7 @@ func TestRunAgain_EnqueuesOneCopyForConcurrentSubmissions(t *testing.T) {
 		}
 		clicks.Wait()
 		assert.Equal(t, 3, d.count(sqlq.JobReady))
-		assert.Contains(t, asked.on(d.standalone(settleui.Options{})).confirm(), "this confirmation had already enqueued a copy of the job (3 times)")
+		assert.Contains(t, asked.on(d.standalone(settleui.Options{})).confirm(), "the job had already been run again since this confirmation was opened (3 times)")
 
 		assert.Contains(t, first.post(at("state", "completed"), "ask", "again", "pick", "1").confirm(), "1 job enqueued again", "a new confirmation")
 		assert.Equal(t, 4, d.count(sqlq.JobReady))

@@ -109,7 +109,7 @@ func refusalText(e action.Refusal) string {
 	case errors.Is(e.Err, sqlq.ErrInFlight):
 		return "the job is running"
 	case errors.Is(e.Err, settle.ErrDuplicate):
-		return "this confirmation had already enqueued a copy of the job"
+		return "the job had already been run again since this confirmation was opened"
 	}
 	return "the job had changed its state"
 }

@@ -47,15 +47,14 @@ type submission struct {
 	action.Selection
 	change action.Change
 	ticket ticket
-	// opened is the table's AsOf when the confirmation was opened.
-	opened string
 	// namesUnfinished asks for the matching jobs that a cancel leaves.
 	namesUnfinished bool
 }
 
-// The fields of a form for those of a submission.
 const (
-	openedField     = "opened"
+	// openedField has the table's AsOf when a confirmation was opened.
+	openedField = "opened"
+	// unfinishedField sets submission.namesUnfinished.
 	unfinishedField = "unfinished"
 )
 
@@ -89,7 +88,13 @@ func (h *handler) readSubmission(r *http.Request, q queue, at address, b *button
 	s.Within = &bounds
 	s.AllowLoss = allowsLoss(r)
 	s.change.Kind = b.kind
-	s.opened = r.PostFormValue(openedField)
+	s.change.AsOf = r.PostFormValue(openedField)
+	// A script's request has no confirmation that could be stale, but it makes the open ones stale.
+	if b == runAgain && s.ticket == "" && s.change.AsOf == "" {
+		if s.change.AsOf, err = h.now(r.Context(), at); err != nil {
+			return s, err
+		}
+	}
 	s.namesUnfinished = b == cancelJobs && r.PostForm.Has(unfinishedField)
 	if len(bounds.IDs) > 0 {
 		s.States = []sqlq.JobState{b.follows(s.State)}
@@ -115,7 +120,7 @@ func (s submission) apply(ctx context.Context, progress func(action.Result)) (r 
 	// A large confirmation names no rows, so the new plan does not know those that have stopped matching.
 	r.Missing += max(s.Within.Count-r.Handled(), 0)
 	if s.namesUnfinished {
-		unfinished, err = plan.Unfinished(ctx, s.opened, r)
+		unfinished, err = plan.Unfinished(ctx, s.change.AsOf, r)
 	}
 	return r, unfinished, err
 }

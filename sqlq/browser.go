@@ -232,6 +232,9 @@ type JobChange struct {
 	// copy each job at most once, and skip it afterwards with an error that matches [settle.ErrDuplicate].
 	// Once has no effect in a table without the Unique, Group and RetryAfter columns.
 	Once string
+	// AsOf, if set, is the [JobPage].AsOf of the page on which a user chose JobRunAgain. A job is then skipped
+	// as with Once if any call with an AsOf has copied it since that page was read. It needs the same columns.
+	AsOf string
 	// DeadLetter is the queue's dead-letter queue, whose jobs JobDelete then also deletes. A separate
 	// table has its own ids, so it is covered only if IfState is JobDead.
 	DeadLetter string
@@ -239,7 +242,7 @@ type JobChange struct {
 	Progress func(JobResult)
 }
 
-// RunAgainMemory is how long a table remembers the copies of a [JobChange] with Once.
+// RunAgainMemory is how long a table remembers the copies of a [JobChange] with Once or AsOf.
 const RunAgainMemory = 25 * time.Hour
 
 // JobResult counts the outcome of [Browser.ChangeJobs].

@@ -117,7 +117,8 @@ func (p *Plan) changeJobs(ctx context.Context, part part, report func(Result)) (
 		queue = t.queue(part.Group)
 	}
 	r, err := queue.ChangeJobs(ctx, part.IDs, sqlq.JobChange{
-		Action: p.change.Kind.JobAction(), Priority: p.change.Priority, IfState: part.stay, DeadLetter: p.selection.DeadLetter, Once: p.Bounds.ID,
+		Action: p.change.Kind.JobAction(), Priority: p.change.Priority, IfState: part.stay, DeadLetter: p.selection.DeadLetter,
+		Once: p.Bounds.ID, AsOf: p.change.AsOf,
 		Progress: func(r sqlq.JobResult) { report(resultOf(r)) },
 	})
 	return resultOf(r), err

@@ -25,6 +25,7 @@ type Change struct {
 	Kind     Kind
 	Priority int    // for SetPriority
 	To       string // for Redrive; empty means the original queue of each dead letter
+	AsOf     string // for RunAgain, as in [sqlq.JobChange]
 	DryRun   bool   // Apply changes nothing, and counts as done what it would change
 }
 

@@ -44,6 +44,13 @@ type BacklogCounter interface {
 	CountBacklog(ctx context.Context, withDelayed bool) (n int, complete bool, err error)
 }
 
+// CopyFinder is a [Reader] that knows which jobs of its own queue were run again with [sqlq.JobChange].AsOf.
+type CopyFinder interface {
+	// LastCopy returns when a completed job was last run again. It returns zero if there is no record, which
+	// lasts for at least [sqlq.RunAgainMemory].
+	LastCopy(ctx context.Context, job *sqlq.Job) (time.Time, error)
+}
+
 // ReaderOf returns the Reader of a queue's table, or nil if it has none.
 func ReaderOf(table sqlq.Browser) Reader {
 	if source, ok := table.(Source); ok && table.Table().Group != "" {

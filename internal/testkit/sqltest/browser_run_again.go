@@ -41,4 +41,21 @@ func browseRunAgain(t *testing.T, db *engine.Database, table sqlq.Table) {
 	require.Len(t, page.Jobs, 3)
 	assert.Equal(t, want, page.Jobs[1].Message)
 	assert.Empty(t, page.Jobs[1].UniqueKey)
+
+	copies := func(c sqlq.JobChange) int {
+		c.Action = sqlq.JobRunAgain
+		result, err := q.ChangeJobs(t.Context(), ids[:1], c)
+		require.NoError(t, err)
+		require.Zero(t, result.Failed, result.Errors)
+		return result.Done
+	}
+	assert.Zero(t, copies(sqlq.JobChange{Once: once.Once, AsOf: page.AsOf}), "the request was applied without AsOf")
+	for range 2 {
+		page, err = q.Jobs(t.Context(), inState(sqlq.JobCompleted))
+		require.NoError(t, err)
+		assert.Equal(t, 1, copies(sqlq.JobChange{Once: "first", AsOf: page.AsOf}))
+		assert.Zero(t, copies(sqlq.JobChange{Once: "second", AsOf: page.AsOf}))
+	}
+	_, err = q.ChangeJobs(t.Context(), ids[:1], sqlq.JobChange{Action: sqlq.JobRunAgain, AsOf: "yesterday"})
+	assert.ErrorContains(t, err, "AsOf")
 }

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -25,6 +24,9 @@ func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to
 	b := &bulkChange{jobs: j, JobChange: c, result: sqlq.JobResult{Total: len(ids)}}
 	if err != nil {
 		return b.result, err
+	}
+	if _, ok := j.parseAsOf(c.AsOf); !ok {
+		return b.result, schema.ConfigError(q.name, "AsOf", fmt.Sprintf("%q is not valid for this table", c.AsOf), "pass the AsOf value of a page")
 	}
 	defer database.ClearCounts(ctx, q.db)
 	for batch := range slices.Chunk(ids, changeBatch) {
@@ -91,13 +93,18 @@ func (b *bulkChange) copyOf(ctx context.Context, id string, known map[string]sql
 	}
 	m = job.Message
 	m.ID = "" // an inbox would discard the copy, and a text ID column would reject it
-	m.Unique = b.copyKey(job.ID)
+	m.Unique = b.copyKey(&job)
 	return m, nil
 }
 
 // publishCopies publishes the copies of some jobs, and counts the outcomes. It returns a fatal error.
 func (b *bulkChange) publishCopies(ctx context.Context, ids []string, copies []settle.Message, to settle.Publisher) (fatal error) {
 	var err error
+	if b.AsOf != "" && len(copies) > 0 && copies[0].Unique.Key != "" {
+		if ids, copies, err = b.dropStale(ctx, ids, copies); err != nil {
+			return err
+		}
+	}
 	if len(copies) > 0 {
 		err = database.Paced(ctx, b.q.db, func() error {
 			return ctxtime.Finish(ctx, func(ctx context.Context) error { return to.Publish(ctx, copies...) })
@@ -119,15 +126,17 @@ func (b *bulkChange) publishCopies(ctx context.Context, ids []string, copies []s
 	return fatal
 }
 
-// errCopied is the reason why a job is skipped if its copy for [sqlq.JobChange].Once exists.
+// errCopied is the reason why a job is skipped because of [sqlq.JobChange].Once or AsOf.
 var errCopied = fmt.Errorf("%w: %w", skipError("it has already been enqueued again"), settle.ErrDuplicate)
 
-// copyKey returns the key that admits one copy of a job for JobChange.Once. It returns zero if the table
-// cannot hold the key.
-func (b *bulkChange) copyKey(id string) settle.Unique {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", b.Once, id))
-	key := fmt.Sprintf("settle-again:%x", sum[:16])
-	if b.Once == "" || !schema.StoresHolds(b.l) || b.l.Misfit(schema.RoleUnique, key) != nil {
+// copyKey returns the key that admits one copy of a job for JobChange.AsOf, or else for Once. It returns
+// zero if the table cannot hold the key.
+func (b *bulkChange) copyKey(job *sqlq.Job) settle.Unique {
+	key := againKey(b.Once, job.ID)
+	if b.AsOf != "" {
+		key = recordKey(job)
+	}
+	if b.Once+b.AsOf == "" || !b.canHold(key) {
 		return settle.Unique{}
 	}
 	return settle.Unique{Key: key, For: sqlq.RunAgainMemory, Tell: true}
