@@ -3,8 +3,10 @@ package settle
 import (
 	"context"
 	"fmt"
+	"reflect"
 
 	"github.com/settlemq/settle/internal/body"
+	"github.com/settlemq/settle/internal/exactjson"
 )
 
 // Handler processes one delivery and returns its outcome. Up to Options.Workers calls run
@@ -33,9 +35,14 @@ const MaxDecompressedSize = body.MaxDecompressedSize
 // ignored. A byte order mark is accepted, and gzip and deflate bodies are decompressed up to
 // [MaxDecompressedSize]. A body that cannot be decoded is dead-lettered, because a retry cannot
 // succeed. The cause names the field, its type and the offset, and quotes no value.
+//
+// JSON panics with a [*ConfigError] if a field of T has a tag that encoding/json cannot apply.
 func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Handler {
 	if handle == nil {
 		return nil
+	}
+	if err := exactjson.CheckTags(reflect.TypeFor[T]()); err != nil {
+		panic(&ConfigError{Source: "settle.JSON", Setting: "T", Reason: "the type cannot be decoded", Fix: "correct the tag", Err: err})
 	}
 	return func(ctx context.Context, d *Delivery) Outcome {
 		var v T

@@ -60,6 +60,7 @@ package job
 
 import (
 	"fmt"
+	"reflect"
 	"strings"
 	"sync"
 	"time"
@@ -68,6 +69,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/body"
+	"github.com/settlemq/settle/internal/exactjson"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/internal/typed"
@@ -94,12 +96,15 @@ type Codec[T any] struct {
 }
 
 // Define declares a job type whose arguments are encoded as JSON and decoded as by [settle.JSON].
-// The name is stored in every job, so keep it stable. Define panics if the name or a setting is
-// invalid; call it in a package-level variable.
+// The name is stored in every job, so keep it stable. Define panics if the name, a setting or a JSON
+// tag of T is invalid; call it in a package-level variable.
 //
 // Arguments that JSON would not restore, such as an unexported field that is set, fail the enqueue with a
 // permanent [ErrDataLoss]. To omit a field, tag it `json:"-"`.
 func Define[T any](name string, settings ...Setting) *Type[T] {
+	if err := exactjson.CheckTags(reflect.TypeFor[T]()); err != nil {
+		reject(name, "arguments", err.Error(), "for another encoding, use DefineWith")
+	}
 	return &Type[T]{
 		policy:      newPolicy(name, settings),
 		contentType: "application/json",

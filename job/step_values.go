@@ -32,6 +32,9 @@ const lostDataHint = "use exported fields of concrete types, implement json.Mars
 // checkType rejects a type that JSON cannot encode. If the value is needed, as a cursor is, it also
 // rejects a type of which JSON restores nothing. A handler may ignore the result of a step.
 func checkType(t reflect.Type, needed bool) error {
+	if err := exactjson.CheckTags(t); err != nil {
+		return settle.Permanent(err)
+	}
 	if reason := unrestorable(t, needed, nil); reason != "" {
 		return settle.Permanent(fmt.Errorf("cannot encode %v as JSON and restore it: %s; %s", t, reason, lostDataHint))
 	}

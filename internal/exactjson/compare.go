@@ -4,10 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"math/big"
 	"reflect"
-	"strconv"
-	"strings"
 	"unicode/utf8"
 )
 
@@ -21,14 +18,19 @@ const (
 	notUTF8     = "is not valid UTF-8; use []byte, or strings.ToValidUTF8"
 	notText     = "is decoded as another key; use a string or a number as the key type"
 	overridden  = "is encoded by the AppendText method of an embedded field, instead of its MarshalText; implement AppendText too"
+	ambiguous   = "has a time whose zone offset is not in whole minutes, and another value with the same text; convert the time with UTC"
+	endless     = "is nested too deeply to be checked; tag the fields that its own JSON methods omit `json:\"-\"`"
 	changed     = "is different after decoding; implement both json.Marshaler and json.Unmarshaler, also for a struct that embeds a type with these methods"
 )
 
 // loss is the lost part of a value. A nil *loss means that nothing is lost.
 type loss struct{ path, reason string }
 
+// maxPath is the most characters of a path in an error.
+const maxPath = 300
+
 func (l *loss) in(step string) *loss {
-	l.path = step + l.path
+	l.path = fmt.Sprintf("%.*s", maxPath, step+l.path)
 	return l
 }
 
@@ -36,7 +38,7 @@ func (l *loss) errorIn(root reflect.Type) error {
 	if l == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %v%.300s %s", ErrLoss, root, l.path, l.reason)
+	return fmt.Errorf("%w: %v%s %s", ErrLoss, root, l.path, l.reason)
 }
 
 // checker has what is known about the position of a value.
@@ -45,11 +47,17 @@ type checker struct {
 	asFloats    bool // it is inside an interface value, so its numbers will be decoded as float64
 	decoded     bool // it is inside a type with its own decoder, which may normalize values
 	numbersOnly bool // it was decoded, so only its json.Number values matter
+
+	depth int // of the recursion
+	seen  *visits
 }
 
 // compare returns the first loss in v. after is the decoded copy of v, or invalid if there is none.
 func (c checker) compare(v, after reflect.Value) *loss {
-	if !v.IsValid() {
+	if c.depth++; c.depth > maxRecursion {
+		return &loss{reason: endless}
+	}
+	if !v.IsValid() || c.seen.repeats(c, v, after) {
 		return nil
 	}
 	if v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
@@ -82,7 +90,7 @@ func (c checker) compare(v, after reflect.Value) *loss {
 		return c.compareElements(v, after)
 	}
 	switch {
-	case v.IsZero():
+	case v.IsZero() && (c.decoded || isEmpty(after)):
 	case v.Kind() == reflect.String && !s.encodes && !utf8.ValidString(v.String()):
 		return &loss{reason: notUTF8}
 	case c.asFloats && roundsScalar(v):
@@ -97,12 +105,12 @@ func (c checker) compare(v, after reflect.Value) *loss {
 func (c checker) compareTarget(v, after reflect.Value) *loss {
 	v = v.Elem()
 	isInterface := !v.CanAddr()
-	if !v.IsValid() || after.IsValid() && isEmpty(v) {
+	if !v.IsValid() {
 		return nil
 	}
 	if after.IsValid() {
 		if after = after.Elem(); !after.IsValid() {
-			if string(encode(v)) == "null" {
+			if isEmpty(v) || string(encode(v)) == "null" {
 				return nil
 			}
 			return &loss{reason: changed}
@@ -203,6 +211,7 @@ func encode(v reflect.Value) []byte {
 		return nil
 	}
 	encoded, _ := json.Marshal(v.Interface())
+	encoded, _ = keepInstants(v, encoded) // the whole value has passed the same check
 	return encoded
 }
 
@@ -217,42 +226,4 @@ func textsDiffer(v reflect.Value) bool {
 	appended, _ := v.Interface().(texter).AppendText(nil) // encoding has already called it
 	marshaled, err := v.Interface().(texter).MarshalText()
 	return err != nil || !bytes.Equal(appended, marshaled)
-}
-
-func roundsScalar(v reflect.Value) bool {
-	const exact = 1 << 53
-	switch {
-	case v.CanInt() && (v.Int() > exact || v.Int() < -exact):
-		return roundsNumber(strconv.FormatInt(v.Int(), 10))
-	case v.CanUint() && v.Uint() > exact:
-		return roundsNumber(strconv.FormatUint(v.Uint(), 10))
-	}
-	return v.Type() == reflect.TypeFor[json.Number]() && roundsNumber(v.String())
-}
-
-// rounds reports whether a float64 changes a number in the JSON.
-func rounds(encoded []byte) bool {
-	if len(encoded) == 0 || encoded[0] == '"' {
-		return false
-	}
-	decoder := json.NewDecoder(bytes.NewReader(encoded))
-	decoder.UseNumber()
-	for token, err := decoder.Token(); err == nil; token, err = decoder.Token() {
-		if n, ok := token.(json.Number); ok && roundsNumber(string(n)) {
-			return true
-		}
-	}
-	return false
-}
-
-// roundsNumber reports whether the nearest float64 neither equals the number nor is printed as it.
-func roundsNumber(number string) bool {
-	f, err := strconv.ParseFloat(number, 64)
-	if err != nil || f == 0 {
-		mantissa, _, _ := strings.Cut(strings.ToLower(number), "e")
-		return strings.ContainsAny(mantissa, "123456789")
-	}
-	exact, ok := new(big.Rat).SetString(number)
-	printed, _ := new(big.Rat).SetString(strconv.FormatFloat(f, 'g', -1, 64))
-	return !ok || exact.Cmp(new(big.Rat).SetFloat64(f)) != 0 && exact.Cmp(printed) != 0
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"strings"
 
 	"github.com/settlemq/settle/internal/body"
 )
@@ -48,23 +47,26 @@ func marshal(value any, into reflect.Type) ([]byte, error) {
 }
 
 func marshalAsIs(value any, into reflect.Type) ([]byte, error) {
+	if value == nil {
+		return []byte("null"), nil
+	}
+	v := reflect.ValueOf(value)
+	if err := CheckTags(v.Type()); err != nil {
+		return nil, err
+	}
 	encoded, err := json.Marshal(value)
 	if err != nil {
-		// The output of a MarshalJSON method is parsed, and this failure has no type of its own.
-		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok && strings.HasSuffix(syntax.Error(), "max depth") {
-			err = errTooDeep
-		}
-		return nil, err
+		return nil, describe(value, err)
 	}
 	if tooDeep(encoded) {
 		return nil, errTooDeep
 	}
-	if value == nil {
-		return encoded, nil
+	encoded, lost := keepInstants(v, encoded)
+	if lost != nil {
+		return encoded, lost.errorIn(v.Type())
 	}
-	v := reflect.ValueOf(value)
 	risk := riskOf(v.Type())
-	c := checker{restored: into != nil}
+	c := checker{restored: into != nil, seen: new(visits)}
 	if c.restored && into.Kind() == reflect.Interface {
 		risk = uncertain
 		c.asFloats = true
@@ -118,5 +120,5 @@ func CheckNumbers[T any](encoded []byte) error {
 	decoder := json.NewDecoder(bytes.NewReader(encoded))
 	decoder.UseNumber()
 	_ = decoder.Decode(exact.Interface()) // the caller's own decoding reports a failure
-	return checker{restored: true, numbersOnly: true}.compare(exact.Elem(), reflect.Value{}).errorIn(exact.Type().Elem())
+	return checker{restored: true, numbersOnly: true, seen: new(visits)}.compare(exact.Elem(), reflect.Value{}).errorIn(exact.Type().Elem())
 }

@@ -249,7 +249,7 @@ func TestMarshal_CountsOnlyNesting(t *testing.T) {
 }
 
 func TestCheckNumbers_FindsARoundedNumber(t *testing.T) {
-	text := []byte(`{"ID":1152921504606846977,"Float":1234567890123456800}`)
+	text := []byte(`{"ID":1152921504606846977,"Float":1.2345678901234568e18}`)
 	assert.ErrorIs(t, CheckNumbers[any](text), ErrLoss)
 	assert.ErrorContains(t, CheckNumbers[struct{ ID any }](text), ".ID is a number")
 	assert.NoError(t, CheckNumbers[map[string]json.Number](text))

@@ -54,6 +54,8 @@ type field struct {
 	quoted  bool   // a number is encoded as a string
 	behind  bool   // it is behind a pointer that decoding cannot set
 	embeds  bool   // it has the embed option
+	formats bool   // it has the format option
+	misread bool   // JSON takes another name than its tag shows
 	omitted string // why JSON omits it, or empty
 }
 
@@ -174,14 +176,16 @@ func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
 	outer = append(outer, at.Type)
 	for f := range at.Fields() {
 		tag := f.Tag.Get("json")
-		if tag == "-" || !f.IsExported() && isBookkeeping(at.Type, f) {
+		if tag == "-" || isLock(f.Type) || !f.IsExported() && isBookkeeping(at.Type, f) {
 			continue
 		}
-		name, rest, _ := strings.Cut(tag, ",")
+		written, rest, _ := strings.Cut(tag, ",")
+		name := nameInTag(written)
 		options := strings.Split(rest, ",")
 		own := field{
 			site: site{f.Type, at.addressable}, index: f.Index, goName: f.Name, name: cmp.Or(name, f.Name), tagged: name != "",
 			quoted: slices.Contains(options, "string"), embeds: slices.Contains(options, "embed"),
+			formats: slices.ContainsFunc(options, isFormat), misread: name != written,
 		}
 		inner := own.site
 		if inner.Kind() == reflect.Pointer {
@@ -223,13 +227,17 @@ func markConflicts(fields []field) {
 	}
 }
 
-// isBookkeeping reports whether an unexported field of t is no data: a lock, or the internal state of
+// isLock reports whether t is a lock or a pointer to one. Its state is no data.
+func isLock(t reflect.Type) bool {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return t == reflect.TypeFor[sync.Mutex]() || t == reflect.TypeFor[sync.RWMutex]() || t == reflect.TypeFor[sync.Once]()
+}
+
+// isBookkeeping reports whether an unexported field of t is no data, such as the internal state of
 // generated code, whose users cannot add a tag.
 func isBookkeeping(t reflect.Type, f reflect.StructField) bool {
-	switch f.Type {
-	case reflect.TypeFor[sync.Mutex](), reflect.TypeFor[*sync.Mutex](), reflect.TypeFor[sync.RWMutex](), reflect.TypeFor[*sync.RWMutex](), reflect.TypeFor[sync.Once]():
-		return true
-	}
 	if reflect.PointerTo(t).Implements(reflect.TypeFor[interface{ ProtoMessage() }]()) {
 		return f.Name == "state" || f.Name == "sizeCache" || f.Name == "unknownFields"
 	}
