@@ -11,9 +11,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-sql-driver/mysql"
+
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/connlimit"
+	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -90,6 +94,8 @@ func (k *checker) checkSettings(ctx context.Context) error {
 		return k.configError("sql_select_limit", fmt.Sprintf("the limit is below %d, so the server silently truncates results", minRows), "set sql_select_limit=DEFAULT for this user")
 	case old:
 		return k.configError(settingname.Database, fmt.Sprintf("server version %s is too old; %s or newer is required", s["version"], least), "upgrade the server")
+	case strings.Contains(s["version"], "TiDB"):
+		return k.configError(settingname.Database, "TiDB is not supported, because its SKIP LOCKED takes no lock, so jobs would run twice", useSupportedServer)
 	case !strings.Contains(s["sql_mode"], "STRICT_"):
 		return k.configError("sql_mode", "the mode is not strict, so the server silently truncates values that are too long",
 			"add STRICT_TRANS_TABLES to the server's sql_mode, or this parameter to the DSN: sql_mode="+strictMode(s["sql_mode"]))
@@ -108,6 +114,9 @@ func (k *checker) checkSettings(ctx context.Context) error {
 	case s.on("sql_safe_updates") && k.l.Name != "":
 		return k.configError("sql_safe_updates", "safe-updates mode rejects claims and settlements of several rows", "set sql_safe_updates=0 in the DSN")
 	}
+	if err := k.checkFeatures(ctx); err != nil {
+		return err
+	}
 	if err := k.checkPoolSettings(ctx); err != nil {
 		return err
 	}
@@ -125,6 +134,27 @@ func (k *checker) checkSettings(ctx context.Context) error {
 		k.warn("column %q has %d fractional digits and the table has no Attempt column, so two claims of a row in quick succession look the same; use DATETIME(6)", c.Name, c.Digits)
 	}
 	return nil
+}
+
+const useSupportedServer = "use MySQL or MariaDB"
+
+// featureProbe uses what claims, renewals and settlements need. It reads no table.
+const featureProbe = "SELECT (SELECT n FROM JSON_TABLE('[0]', '$[*]' COLUMNS (n FOR ORDINALITY)) AS settle_probe) FOR UPDATE SKIP LOCKED"
+
+// checkFeatures rejects a server that reports a supported version but cannot run the queue's statements.
+func (k *checker) checkFeatures(ctx context.Context) error {
+	var n int
+	err := k.eachRow(ctx, []any{&n}, func() {}, featureProbe)
+	answer, ok := errors.AsType[*mysql.MySQLError](err)
+	if !ok || dberr.Classify(k.d, err).Retryable() && answer.Number != erUnknown {
+		return err
+	}
+	// Vitess reports unsupported syntax with the code that Aurora uses during a patch, so the start retries that one.
+	return &settle.ConfigError{
+		Source: k.source, Setting: settingname.Database, Err: err, Transient: answer.Number == erUnknown,
+		Reason: "the server cannot run JSON_TABLE or SKIP LOCKED, which leases need",
+		Fix:    useSupportedServer + "; Vitess, PlanetScale and TiDB are not supported",
+	}
 }
 
 // strictMode returns a mode with STRICT_TRANS_TABLES, as the value of a DSN parameter.
