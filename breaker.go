@@ -2,6 +2,7 @@ package settle
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -12,9 +13,10 @@ import (
 // Breaker is a circuit breaker. It pauses a subscription after consecutive failures, so that
 // messages do not spend their attempts while a dependency is unavailable.
 //
-// A failure is a Retry, a RetryAfter, a panic or the zero Outcome, on any worker. When the pause
-// ends, one delivery is tried. If it fails, the pause doubles, up to ten times Pause. If it
-// succeeds, the subscription continues normally. [Subscription.Resume] ends a pause early.
+// A failure is a Retry, a RetryAfter, a panic or the zero Outcome, on any worker. A delivery that was
+// cancelled, or has lost its lease or session, does not count. When the pause ends, one delivery is
+// tried. If it fails, the pause doubles, up to ten times Pause. If it succeeds, the subscription
+// continues normally. [Subscription.Resume] ends a pause early.
 //
 // The message whose Retry opened the breaker is redelivered after the pause, behind the trial
 // message. In a FIFO queue table, it keeps its position and is the trial message.
@@ -64,6 +66,12 @@ func (sub *Subscription) applyPrefetch(prefetch int) {
 		return
 	}
 	sub.intake.setLimit(prefetch)
+}
+
+// wasTakenAway reports whether a delivery has failed because its lease or its session was lost. That says
+// nothing about the handler's dependencies. A step can find out before the source cancels the handler.
+func (d *Delivery) wasTakenAway(cause error) bool {
+	return d.state.sess.isLost.Load() || d.leaseLoss() != nil || errors.Is(cause, ErrLeaseLost)
 }
 
 // recordOutcome counts a handler's outcome in the breaker. trial reports whether the delivery was a

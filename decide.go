@@ -52,8 +52,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 		}
 	}
 	var openFor time.Duration
-	// A lost session cancels its handlers, so their failures do not count.
-	if w.sub.breaker.After > 0 && (o.isTerminal() || !s.isLost.Load()) {
+	if w.sub.breaker.After > 0 && (o.isTerminal() || !d.wasTakenAway(o.Cause())) {
 		if lasts, why := w.sub.recordOutcome(w.isTrial, !o.isTerminal(), o.Cause()); why != nil {
 			// d opened the breaker.
 			openFor = lasts

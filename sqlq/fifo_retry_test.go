@@ -39,14 +39,14 @@ func publishKeyed(t *testing.T, q *engine.Queue, key, typ string, bodies ...stri
 }
 
 // take returns the next n values of ch.
-func take(t *testing.T, ch <-chan string, n int) (all []string) {
+func take[T any](t *testing.T, ch <-chan T, n int) (all []T) {
 	t.Helper()
 	for range n {
 		select {
 		case v := <-ch:
 			all = append(all, v)
 		case <-time.After(sqltest.Deadline):
-			require.FailNow(t, "too few values", "got %q, want %d", all, n)
+			require.FailNow(t, "too few values", "got %v, want %d", all, n)
 		}
 	}
 	return all

@@ -182,13 +182,27 @@ func (st *stepStore) run(ctx context.Context, tx driver.Execer, statements ...dr
 
 // fenced is [core.fenced] with errors for the handler.
 func (st *stepStore) fenced(ctx context.Context, try func(*schema.Values) (found bool, err error)) error {
-	return st.r.sess.fenced(ctx, st.r, func(vs *schema.Values) (bool, error) {
+	s := st.r.sess
+	err := s.fenced(ctx, st.r, func(vs *schema.Values) (bool, error) {
 		found, err := try(vs)
 		if err != nil {
 			return false, st.explain(err)
 		}
 		return found, nil
 	})
+	if !errors.Is(err, settle.ErrLeaseLost) || !st.leased() {
+		return err
+	}
+	// The row has lost its fence during the lease. A cancel by another process looks the same, and the
+	// handler must end with that reason before it can report a failure.
+	switch reason := s.lossReason(ctx, st.r); {
+	case errors.Is(reason, settle.ErrCancelled):
+		s.notifyCancelled(st.r)
+		return reason
+	case !errors.Is(reason, settle.ErrLeaseLost):
+		return errors.Join(err, reason)
+	}
+	return err
 }
 
 // explain returns the error for the handler after a statement has failed with err.
