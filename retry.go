@@ -95,6 +95,15 @@ func (d *Delivery) Backoff() Backoff {
 	return zeroBackoff
 }
 
+// RetryDelay returns how long the message waits if this attempt fails: the backoff of its job type, or else
+// Options.Backoff. It is 0 for the last attempt. A source uses it when an ack fails with the handler's transaction.
+func (d *Delivery) RetryDelay() time.Duration {
+	if d.state.sess == nil || d.Final {
+		return 0
+	}
+	return Outcome{}.withBackoff(d).delay
+}
+
 // checkBackoff returns a ConfigError if a session cannot apply the delays of Options.Backoff. It also
 // rejects the hours of JobOptions if they would be spent in memory, where they can stop the queue.
 func (sub *Subscription) checkBackoff(t Traits) error {

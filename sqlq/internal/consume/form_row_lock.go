@@ -238,7 +238,7 @@ func (f *rowLock) countUndone(ctx context.Context, pin *pinned, j *job) error {
 	if s.stmts.CountHeld == nil {
 		return errUndone
 	}
-	steps := []driver.Step{{SQL: s.stmts.RollbackTo}}
+	steps := append([]driver.Step{{SQL: s.stmts.RollbackTo}}, s.backoffSteps(j.row)...)
 	for range s.shared.uncounted.count(j.row) + 1 {
 		vs := s.valuesOf(j.row)
 		steps = append(steps, driver.Step{SQL: s.stmts.CountHeld.SQL, Args: s.stmts.CountHeld.Args(&vs)})
@@ -514,7 +514,7 @@ func (f *rowLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 			pin.unsure = true
 			pin.conn.Kill()
 		}
-		f.connectionLost(ctx, pin, errors.Join(err, errUndone), one)
+		f.connectionLost(ctx, pin, errors.Join(err, errUndone, s.backOff(ctx, j.row, err)), one)
 	}
 }
 

@@ -27,7 +27,6 @@ import (
 //  3. A row is at fault only if the error says so, or if the row keeps failing while other writes succeed.
 //     Its error is then a [settle.RefusedError]. Any other failure is the server's, and is retried.
 //  4. A statement that changed no row has not settled it. A further query finds out why.
-//  5. An ack in a handler's transaction commits with it. If that fails, the row is freed for redelivery.
 //
 // For example, eight retries fail as a group, because a CHECK constraint rejects the long cause of one.
 // Halving settles the other seven (rule 1), and the eighth is stored with 50 bytes of its cause (rule 2).
@@ -252,104 +251,6 @@ func (s *settler) deferRejectedWith(ctx context.Context, run driver.Run, todo []
 		}
 	}
 }
-
-// errTxFailed attributes a failed commit to the handler.
-var errTxFailed = errors.New("handler transaction aborted by a failed statement or a rollback; wrap statements that may fail in a savepoint")
-
-// ackTx applies an ack in the handler's transaction and commits (rule 5). With deferred, it checks deferred
-// constraints before the commit, so that a violation leaves the transaction open.
-//
-// After an error, open reports that the transaction is still open. refused reports that the change to the
-// queue row is at fault, and not the handler's writes.
-func (s *settler) ackTx(ctx context.Context, tx driver.Tx, j *job, deferred bool, after ...driver.Step) (open, refused bool, err error) {
-	if tx.Spoiled() {
-		return true, false, errTxFailed
-	}
-	if err := s.withDeadlineShare(ctx, func(ctx context.Context) error { return s.applyAll(ctx, tx, []*job{j}) }); err != nil {
-		return true, s.queue.DB.Answered(err), err
-	}
-	if !j.touched {
-		claimed, err := s.stillClaimed(ctx, tx, j.row)
-		if claimed {
-			return true, true, s.suppressedError(j)
-		}
-		return true, false, errors.Join(errUntouched, err)
-	}
-	if deferred {
-		if err := s.checkDeferred(ctx, tx); err != nil {
-			return true, s.aboutQueueRow(ctx, err) || s.classify(err).Conflict, err
-		}
-	}
-	if err := tx.Commit(ctx, nil, after); err != nil {
-		return false, s.aboutQueueRow(ctx, err) || s.classify(err).Conflict, err
-	}
-	return false, false, nil
-}
-
-// checkDeferred checks deferred constraints now instead of at commit.
-func (s *core) checkDeferred(ctx context.Context, tx driver.Tx) error {
-	if d, ok := s.queue.DB.Dialect.(schema.Server); ok && d.Immediate() != "" {
-		return tx.Batch(ctx, []driver.Step{{SQL: d.Immediate()}})
-	}
-	return nil
-}
-
-// aboutQueueRow reports whether a commit was rejected because of the change to the queue row. The
-// handler's writes may also be at fault.
-func (s *core) aboutQueueRow(ctx context.Context, err error) bool {
-	if !s.queue.DB.Answered(err) {
-		return false
-	}
-	ours, unclear := s.queue.DB.Dialect.OfTable(s.statementContext(ctx), s.queue.DB.DB, s.layout, err)
-	return ours && unclear == nil
-}
-
-// undo frees a row whose transaction did not commit. The handler's writes are gone, so the message
-// must be redelivered and can no longer be acked. If the row is missing, the transaction did
-// commit.
-//
-// A handler can break its own transaction, so the attempt counts. It is refunded if the database then
-// proves to be unavailable on another connection too.
-func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) {
-	r := j.row
-	j.undone = true
-	event := schema.EventFree
-	if j.refund {
-		event = schema.EventRelease
-	}
-	vs := s.valuesOf(r)
-	vs.Record = r.recorder.values(schema.EventFree, settle.Verdict{Action: settle.ActionRetry, Cause: errors.Join(errUndone, cause)})
-	var touched bool
-	var result error
-	err := by(ctx, func(ex driver.Execer) (err error) {
-		touched, err = s.exec(ctx, ex, event, r, &vs)
-		if err == nil && touched && j.s.Verdict.Event != nil { // a custom event may have ended the message without changing the fence
-			touched, err = s.matches(ctx, ex, s.stmts.StillQueued, r)
-		}
-		if err == nil && !touched {
-			result = s.unconfirmedResult(ctx, ex, j)
-		}
-		return err
-	})
-	switch {
-	case err != nil:
-		j.refund = !s.queue.DB.OneWriter && s.classify(err).Retryable() && !s.classify(err).Waited
-		j.s.Err = fmt.Errorf("%s: row %s: commit outcome not yet known: %w", s.source, schema.IDText(r.id), errors.Join(cause, err))
-	case touched:
-		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",
-			s.source, schema.IDText(r.id), errors.Join(cause, errUndone)))
-	case s.holder.ours(r):
-		j.s.Err = result
-	default:
-		j.s.Err = lostRow(s.source, r.id)
-	}
-}
-
-var errUndone = errors.New("transaction rolled back")
-
-// errUntouched reports that a handler's transaction was rolled back because its row no longer
-// exists.
-var errUntouched = errors.New("row missing at settlement; a handler must not change or delete its own row, Ack removes it")
 
 // A change is suppressed if a trigger, rule or row-level security policy leaves the row as it was
 // and the statement still succeeds.
