@@ -3,6 +3,7 @@ package rabbit
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
@@ -56,20 +57,21 @@ func (o *opening) findFallback(ctx context.Context) error {
 	return nil
 }
 
-// declareFallback declares the queue, and checks an existing one as a start checks Options.DeadLetter.
+// declareFallback declares the queue. Nobody has chosen an existing queue of that name, so it is rejected if
+// its arguments may lose a dead letter or send it back. Options.DeadLetter would only get a warning.
 func (s *settings) declareFallback(ctx context.Context) error {
-	o := &opening{settings: s.forDeadLetters(), decl: s.sideDeclarer()}
-	defer o.decl.close()
-	if err := o.ensureDeadLetter(ctx, o.decl); err != nil {
+	s = s.forDeadLetters()
+	at := s.sideDeclarer()
+	defer at.close()
+	if err := s.ensureDeadLetter(ctx, at); err != nil || at.compare(ctx, s.deadLetterQueue()) == nil {
 		return err
 	}
-	if err := o.inspectDeadLetter(ctx); err != nil {
-		return err
+	f, err := at.probeQueue(ctx, s.reg.DeadLetter)
+	if err == nil && (f.truncated || f.ttl || f.dropHeadLimit() != "" || f.lifetimeWarning() != "") {
+		return s.configError("DeadLetter", fmt.Sprintf("queue %q exists with arguments that may not keep dead letters", s.reg.DeadLetter),
+			"declare it durable, without an expiry or a length limit; or name it in Options.DeadLetter to accept them")
 	}
-	for _, text := range o.warnings {
-		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New(text)})
-	}
-	return nil
+	return err
 }
 
 // useFallback copies the dead letters of s.toKeep to the fallback queue, or keeps them if there is none.

@@ -44,7 +44,7 @@ func TestFallbackDeadLetter_RejectsAQueueThatLeadsBack(t *testing.T) {
 	eventually(t, func() bool { return s.noticed(settle.NoticeRefused) > 0 }, "the dead letter is reported")
 	err = s.notice(settle.NoticeRefused).Err
 	assert.ErrorIs(t, err, settle.ErrNoDeadLetter)
-	assert.ErrorContains(t, err, "would loop")
+	assert.ErrorContains(t, err, "may not keep dead letters")
 	s.stop()
 	assert.Equal(t, poison.Body, consumeAll(t, ch, queue, 1)[0].Body)
 }
