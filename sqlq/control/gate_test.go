@@ -267,10 +267,11 @@ func TestOutage_LimitedQueuesWaitAndOthersContinue(t *testing.T) {
 		r := f.run(ctl, func(rt *settle.Runtime) *settle.Subscription {
 			rt.Handle(other, ack, settle.Options{})
 			return rt.Handle(f.queue, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+				assert.Equal(t, 1, d.Attempt, "a lost permit spends no attempt")
 				o := m.handle(ctx, d)
 				causes <- o.Cause()
 				return o
-			}, options(2))
+			}, settle.Options{Workers: 2, Prefetch: 2, MaxAttempts: 2, DeadLetter: "jobs.dead"})
 		})
 		f.publish(3, settle.Message{})
 		f.await("one to run", m.runs("", 1))
