@@ -172,8 +172,8 @@ func Backoff(b settle.Backoff) Setting { return func(p *policy) { p.backoff = &b
 // MaxAttempts dead-letters a job when its attempt n fails. It replaces Options.MaxAttempts for this type.
 // Run fails if the source cannot apply it. For one job, use [AttemptLimit].
 //
-// In a queue table with a lease, 1 means one start: an interrupted job is dead-lettered with
-// [settle.ErrInterrupted], unless its handler is transactional. A broker can still redeliver it.
+// A limit of 1 means one start: an interrupted job is dead-lettered with [settle.ErrInterrupted], unless
+// its handler is transactional. On a broker, a crash can still repeat the job.
 func MaxAttempts(n int) Setting { return func(p *policy) { p.maxAttempts = n } }
 
 // FormerNames also routes jobs with these names to the type's handler. Keep a former name until no
