@@ -76,10 +76,11 @@ func searchFlags() []cli.Flag {
 		&cli.StringFlag{Name: "type", Usage: "select the job type `TYPE`"},
 		&cli.StringFlag{Name: "key", Usage: "select the ordering `KEY` (for jobs, also a unique key)"},
 		&cli.StringFlag{Name: "id", Usage: "select the listed ID or message ID `ID`"},
+		&cli.StringFlag{Name: "message-id", Usage: "select the message ID `ID`, and never a listed ID"},
 		&cli.StringFlag{Name: "text", Usage: "select those with `TEXT` in the body, error, type, key or a header, ignoring case"},
 		&cli.StringFlag{Name: "schedule", Usage: "select the jobs of the schedule `NAME` that is defined in code, ignoring case"},
 		&cli.StringFlag{Name: "stored-schedule", Usage: "select the jobs of the stored schedule `NAME`"},
-		&cli.StringFlag{Name: "argument", Usage: "select those whose JSON arguments have `PATH=VALUE`, such as Order=10444", Validator: func(text string) error {
+		&cli.StringFlag{Name: "argument", Usage: "select those whose JSON arguments have `PATH=VALUE`, such as Order=10444, or exactly PATH:=JSON", Validator: func(text string) error {
 			_, err := search.ParseArgument(text)
 			return err
 		}},

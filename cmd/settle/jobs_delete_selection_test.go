@@ -74,6 +74,10 @@ func TestChange_RejectsAnIDWithTwoMeanings(t *testing.T) {
 		ui := s.standaloneUIWithControl()
 		assert.Contains(t, visit(ui, "", s.sourceOf("emails")+"&state=ready&ask=cancel&id="+id).text(), "nothing was changed")
 		assert.Empty(t, s.changedSince(before))
+
+		assert.Equal(t, "1 job deleted\n", s.run("jobs delete -yes -message-id "+id+" -queue *").out)
+		assert.Equal(t, "1 dead letter deleted\n", s.run("dead delete -yes -message-id "+dead+" orders.dead").out)
+		assert.Equal(t, 2, s.countRows("jobs WHERE id IN ("+id+", "+dead+")"))
 	})
 }
 

@@ -15,7 +15,7 @@ func pasteHintsOf(cmd *cli.Command) (hints []string) {
 	if !slices.ContainsFunc(cmd.Flags, func(f cli.Flag) bool { return f.Names()[0] == "text" }) { // it has no filters
 		return nil
 	}
-	for _, flag := range []string{"type", "key", "id", "text", "schedule", "stored-schedule"} {
+	for _, flag := range []string{"type", "key", "id", "message-id", "text", "schedule", "stored-schedule"} {
 		value := cmd.String(flag)
 		trimmed := search.Trim(value)
 		if flag == "id" {

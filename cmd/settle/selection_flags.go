@@ -18,7 +18,7 @@ const stateNames = "waiting, ready, scheduled, retrying, running, completed or d
 
 var (
 	// searchNames are the names of searchFlags.
-	searchNames = []string{"type", "key", "id", "text", "argument", "schedule", "stored-schedule"}
+	searchNames = []string{"type", "key", "id", "message-id", "text", "argument", "schedule", "stored-schedule"}
 	// searchList names them in errors.
 	searchList = "-" + strings.Join(searchNames, ", -")
 	// filterNames are the flags that select jobs or dead letters.
@@ -45,7 +45,7 @@ func selectionOf(cmd *cli.Command) (sel selection, err error) {
 	given := sel.given
 	sel.JobFilter = sqlq.JobFilter{
 		Type: given["type"], Key: given["key"], ID: given["id"], Text: given["text"], Argument: given["argument"],
-		Schedule: given["schedule"], StoredSchedule: given["stored-schedule"],
+		MessageID: given["message-id"], Schedule: given["schedule"], StoredSchedule: given["stored-schedule"],
 		CauseID: strings.ToLower(given["cause-id"]), DeadLetter: cmd.String("dead"),
 	}
 	sel.Cause = given["cause"]
