@@ -8,6 +8,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -40,7 +41,11 @@ func (h *handler) readFleet(ctx context.Context, counted []summary, found findin
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	for _, a := range f.Attention {
-		f.Alerts = append(f.Alerts, h.newAlert(ctx, a, queues[a.Queue]))
+		item := h.newAlert(ctx, a, queues[a.Queue])
+		if a.Kind == symptom.Leftover {
+			item.explainLeftovers(queues[a.Queue])
+		}
+		f.Alerts = append(f.Alerts, item)
 	}
 	return f, err
 }
@@ -53,7 +58,13 @@ func (h *handler) buildReport(ctx context.Context, ctl *control.Control, counted
 		FleetOptions: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int), Attention: found.attention},
 		Cached:       make(map[string]settle.Depth), Late: found.overdue, Runtime: h.rt, Survey: found.survey,
 	}
+	if found.survey {
+		facts.Tables = make(map[string]sqlq.Browser)
+	}
 	for _, s := range counted {
+		if found.survey && s.sub == nil {
+			facts.Tables[s.Label] = s.jobs
+		}
 		switch {
 		case s.depth == settle.Depth{}:
 		case ctl == nil && s.sub != nil: // the runtime judges the queue, and knows its limits

@@ -193,6 +193,7 @@ func (s *shell) readControl(ctx context.Context, r *statusReport, ctl *control.C
 func (r *statusReport) assess(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	r.facts.Tables = r.tables
 	r.fleet, err = triage.Build(ctx, r.ctl, r.facts)
 	return err
 }

@@ -130,7 +130,7 @@ func (r *statusReport) consumers(queue string) *int {
 }
 
 // nextStep returns the arguments of the command that helps with a. That command changes nothing,
-// except to end a pause.
+// except to end a pause, or to delete jobs after a confirmation.
 func (r *statusReport) nextStep(a control.Attention) string {
 	queue := operands(a.Queue)
 	source := r.sources[a.Queue]
@@ -147,6 +147,8 @@ func (r *statusReport) nextStep(a control.Attention) string {
 		return r.steps[a.Name]
 	case kind == symptom.Batch:
 		return "batches show" + operands(a.Name)
+	case kind == symptom.Leftover:
+		return "jobs delete -state completed" + queue
 	case kind == symptom.Overdue:
 		return "schedules"
 	case kind == symptom.Paused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && q.Paused }):

@@ -41,6 +41,7 @@ const (
 	Policy       Kind = "policy"         // a RabbitMQ policy can lose or strand messages
 	Paused       Kind = "paused"         // a pause, shared or in one process
 	Overdue      Kind = "overdue"        // no scheduler publishes an entry
+	Leftover     Kind = "leftover-jobs"  // completed jobs that no worker's retention covers
 	Unchecked    Kind = "unchecked"      // the backlog cannot be read
 )
 
@@ -74,6 +75,7 @@ var kinds = []kindInfo{
 	{Policy, Warning},
 	{Paused, Warning},
 	{Overdue, Urgent},
+	{Leftover, Info},
 	{Unchecked, Info},
 }
 

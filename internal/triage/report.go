@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -21,6 +22,9 @@ type Facts struct {
 	Runtime *settle.Runtime
 	// Survey also reads the schedule tables of Runtime, and the queues in its tables that nothing consumes.
 	Survey bool
+	// Tables, if not nil, asks for the completed jobs that no worker will delete. It has the queues of tables that
+	// Runtime does not consume, by control name, in addition to those that Survey finds.
+	Tables map[string]sqlq.Browser
 }
 
 // Build returns the problems, sorted by severity and then by kind. ctl may be nil. Build fails only if
@@ -45,7 +49,17 @@ func Build(ctx context.Context, ctl *control.Control, facts Facts) (control.Flee
 			o.Depths[name] = d
 		}
 	}
-	if len(o.Depths) > len(facts.Depths) {
+	var left []control.Attention
+	if ctl != nil && facts.Tables != nil { // only the control table knows the workers
+		queues := maps.Clone(facts.Tables)
+		maps.Copy(queues, found.tables)
+		bounded, cancel := context.WithTimeout(ctx, surveyTimeout)
+		left, err = leftovers(bounded, queues, f)
+		cancel()
+		found.fail("completed jobs of queues without workers", err)
+		o.Attention = append(o.Attention, left...)
+	}
+	if len(o.Depths) > len(facts.Depths) || len(left) > 0 {
 		before := f
 		f, err = assess(ctx, ctl, o)
 		if err != nil {
@@ -58,7 +72,7 @@ func Build(ctx context.Context, ctl *control.Control, facts Facts) (control.Flee
 		addOverdue(&f, e)
 	}
 	all := f.Attention
-	f.Attention = slices.DeleteFunc(slices.Clone(all), func(a control.Attention) bool { return repeatsRelay(a, all) })
+	f.Attention = slices.DeleteFunc(slices.Clone(all), func(a control.Attention) bool { return repeatsRelay(a, all) || awaitsWorkers(a, all) })
 	Sort(f.Attention)
 	return f, nil
 }

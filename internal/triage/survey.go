@@ -24,6 +24,7 @@ const surveyTimeout = 3 * time.Second
 
 type survey struct {
 	depths   map[string]settle.Depth // of the queues without a live worker
+	tables   map[string]sqlq.Browser // the same queues
 	late     []symptom.LateEntry
 	failures []control.Attention
 }
@@ -31,7 +32,7 @@ type survey struct {
 func surveyRuntime(ctx context.Context, ctl *control.Control, facts Facts, f control.Fleet) survey {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	s := survey{depths: make(map[string]settle.Depth)}
+	s := survey{depths: make(map[string]settle.Depth), tables: make(map[string]sqlq.Browser)}
 	for _, scheduler := range symptom.Schedulers(facts.Runtime.AddedServices()) {
 		late, err := scheduler.Overdue(ctx)
 		s.fail("schedules", err)
@@ -52,6 +53,7 @@ func surveyRuntime(ctx context.Context, ctl *control.Control, facts Facts, f con
 		err = cmp.Or(err, failed)
 		if failed == nil {
 			s.depths[name] = d
+			s.tables[name], _ = q.Source.(sqlq.Browser)
 		}
 	}
 	s.fail("queues without workers", err)
