@@ -145,7 +145,7 @@ func deleteCustomer[Q app.Queue](t *testing.T, workers, admin app.DB[Q], begin b
 		assert.NoError(t, err)
 		assert.Equal(t, step.want, r.Done, "%+v", step.filter)
 	}
-	assert.Equal(t, 2, count("jobs"), "the running job and the held key")
+	assert.Equal(t, 1, count("jobs"), "the running job; a job that has not run takes its held key with it")
 	_, err = b.DeleteJobsIn(ctx, nil, sqlq.JobFilter{Key: "ann"})
 	assert.ErrorContains(t, err, "the transaction is nil")
 }
