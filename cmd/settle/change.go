@@ -48,7 +48,7 @@ func (s *shell) carryOut(ctx context.Context, sel selection, c change, subject s
 	plan, err := sel.Plan(ctx, c.Change, review)
 	end()
 	if _, ok := errors.AsType[*action.AmbiguousIDError](err); ok {
-		return r, usageErrorf("%w: pass the listed ID as an argument after its queue", err)
+		return r, usageErrorf("%w: pass the listed ID as an argument after its queue, or use -message-id", err)
 	}
 	if err != nil {
 		return r, err
