@@ -27,6 +27,8 @@ type report struct {
 	Unfinished           int    // the matching jobs that a cancel has left
 	Named                string // the first of those jobs; empty if it ran in another process
 	RunningList          string // the address of the matching jobs that are running, or empty
+	Readable             int    // deleted dead letters whose records the broker still has
+	ReadableReason       string // empty if it ran in another process
 	Err                  string
 	Running              bool
 	Ended                time.Time // zero if it is running or ran in another process
@@ -52,6 +54,7 @@ func (w *work) report() report {
 	r := report{
 		id: w.id, Action: w.action, Total: max(t.Total, w.total), Done: t.Done, Refused: t.Skipped + t.Failed + t.Missing, Expired: t.Expired,
 		Running: ended.IsZero(), Ended: ended, Unfinished: unfinished, Named: named, RunningList: w.runningList,
+		Readable: t.Readable, ReadableReason: t.ReadableReason,
 	}
 	switch excess, isExcess := errors.AsType[*action.ExcessError](err); {
 	case errors.Is(err, context.Canceled):
@@ -118,11 +121,12 @@ func refusalText(e action.Refusal) string {
 // them. It holds no free text, because anyone can write a link.
 func (r report) summary() string {
 	text := fmt.Sprintf("%s.%s.%d.%d.%t", r.id, r.Action.Do(), r.Done, r.Refused, r.Err != "")
-	if r.Expired > 0 || r.Unfinished > 0 {
-		text += "." + strconv.Itoa(r.Expired)
+	optional := []int{r.Expired, r.Unfinished, r.Readable}
+	for len(optional) > 0 && optional[len(optional)-1] == 0 {
+		optional = optional[:len(optional)-1]
 	}
-	if r.Unfinished > 0 {
-		text += "." + strconv.Itoa(r.Unfinished)
+	for _, n := range optional {
+		text += "." + strconv.Itoa(n)
 	}
 	return text
 }
@@ -130,17 +134,18 @@ func (r report) summary() string {
 // parseSummary reverses summary. It returns nil for anything else.
 func parseSummary(text string) *report {
 	fields := strings.Split(text, ".")
-	if len(fields) < 5 || len(fields) > 7 {
+	if len(fields) < 5 || len(fields) > 8 {
 		return nil
 	}
-	fields = append(fields, "0", "0") // the last two counts are optional
+	fields = append(fields, "0", "0", "0") // the last three counts are optional
+	readable, readableErr := strconv.Atoi(fields[7])
 	unfinished, unfinishedErr := strconv.Atoi(fields[6])
 	expired, expiredErr := strconv.Atoi(fields[5])
 	done, doneErr := strconv.Atoi(fields[2])
 	refused, refusedErr := strconv.Atoi(fields[3])
 	for _, a := range []*button{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
-		if a.Do() == fields[1] && cmp.Or(doneErr, refusedErr, expiredErr, unfinishedErr) == nil {
-			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired, Unfinished: unfinished}
+		if a.Do() == fields[1] && cmp.Or(doneErr, refusedErr, expiredErr, unfinishedErr, readableErr) == nil {
+			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired, Unfinished: unfinished, Readable: readable}
 			if fields[4] == "true" {
 				r.Err = endedEarlyText
 			}

@@ -200,6 +200,7 @@ func (v visibility) problemText(a control.Attention) string {
 func (v visibility) report(r report) *report {
 	if !v.All {
 		r.Refusals = nil
+		r.ReadableReason = ""
 		if r.Err != "" {
 			r.Err = endedEarlyText
 		}

@@ -75,7 +75,8 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		}
 		t := made.end(result, err)
 		if at.isDead() {
-			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "expired", t.Expired, "error", made.err)
+			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "expired", t.Expired,
+				"readable", t.Readable, "readable_reason", t.ReadableReason, "error", made.err)
 		} else {
 			logger.InfoContext(ctx, "jobs changed from web UI", "done", t.Done, "refused", t.Refused, "unfinished", t.Unfinished, "error", made.err)
 		}

@@ -103,12 +103,19 @@ func (s *shell) reportDead(dlq string, c change, r action.Result, isExact bool) 
 	if r.Expired > 0 {
 		fields["expired"] = r.Expired
 	}
+	if r.Readable > 0 {
+		fields["readable"] = r.Readable
+		fields["readable_reason"] = r.ReadableReason
+	}
 	if err := s.printResult(c, r, "letter", fields); err != nil {
 		return err
 	}
 	if !s.json {
 		if r.Expired > 0 {
 			fmt.Fprintf(s.out, "%s left in the queue; to run expired messages, add -cause expired\n", count(r.Expired, "expired message", "expired messages"))
+		}
+		if r.Readable > 0 {
+			fmt.Fprintf(s.out, "%s still readable: %s\n", count(r.Readable, "deleted record is", "deleted records are"), printable(r.ReadableReason))
 		}
 		for _, refused := range r.Refusals {
 			s.note("dead letter %s not %s: %v", refused.ID, c.done, refused.Err)

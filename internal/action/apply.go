@@ -1,6 +1,7 @@
 package action
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,6 +39,9 @@ type Result struct {
 
 	Refusals []Refusal // the reasons for the first of Skipped and Failed
 
+	Readable       int // as in [deadletter.Result]
+	ReadableReason string
+
 	OpenBatches []string // as in [sqlq.JobResult]
 }
 
@@ -53,6 +57,8 @@ func (r Result) plus(step Result) Result {
 	r.Failed += step.Failed
 	r.Expired += step.Expired
 	r.Missing += step.Missing
+	r.Readable += step.Readable
+	r.ReadableReason = cmp.Or(r.ReadableReason, step.ReadableReason)
 	r.OpenBatches = slices.Concat(r.OpenBatches, step.OpenBatches)
 	if len(r.Refusals) < maxRefusals && len(step.Refusals) > 0 {
 		r.Refusals = slices.Concat(r.Refusals, step.Refusals)
@@ -145,6 +151,8 @@ func (p *Plan) changeLetters(ctx context.Context, q deadletter.Queue, f deadlett
 		sum.Done = r.Done
 		sum.Failed = r.Refused
 		sum.Expired = r.Expired
+		sum.Readable = r.Readable
+		sum.ReadableReason = r.ReadableReason
 		for _, refusal := range r.Refusals[len(sum.Refusals):] {
 			sum.Refusals = append(sum.Refusals, Refusal{ID: refusal.ID, Err: refusal.Err})
 		}
