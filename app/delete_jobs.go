@@ -18,6 +18,10 @@ import (
 //
 // DeleteJobs also covers the separate dead-letter tables of this app's queues. Name that of another process
 // in f.DeadLetter. It works without Run.
+//
+// Without a State, an ID or a RowID, it also scans each outbox that was created with the app's database handle,
+// and empties the finished records that match. If a match is unsent, the error matches outbox.ErrUnsent; see
+// outbox.Box.Erase.
 func (a *App[Q]) DeleteJobs(ctx context.Context, f sqlq.JobFilter) (sqlq.JobResult, error) {
 	return a.deleteJobs(ctx, nil, f)
 }

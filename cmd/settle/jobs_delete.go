@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v3"
@@ -26,7 +28,15 @@ func (s *shell) jobsDelete(ctx context.Context, cmd *cli.Command) error {
 		return usageErrorf("-text is empty; give it a value or remove it")
 	}
 	sel.outbox = cmd.String("outbox")
-	return s.changeJobs(ctx, sel, change{action.Change{Kind: action.Erase}, "permanently delete %s", "deleted", jobs})
+	c := change{action.Change{Kind: action.Erase}, "permanently delete %s", "deleted", jobs}
+	// A deletion in all queues and states also covers outbox records, even if it finds no job to ask about.
+	coversRecords := sel.outbox != "" && slices.Contains(s.args.patterns, action.Wildcard) && len(sel.States) == 0 && sel.ID == ""
+	if coversRecords && s.asks(c) {
+		if err := s.confirm(fmt.Sprintf("outbox %q: permanently empty the finished records that match?", sel.outbox)); err != nil {
+			return err
+		}
+	}
+	return s.changeJobs(ctx, sel, c)
 }
 
 // otherDeadLetters returns where the queue is recorded to dead-letter, and the dead-letter table that has the

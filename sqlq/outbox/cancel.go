@@ -2,8 +2,6 @@ package outbox
 
 import (
 	"context"
-	"fmt"
-	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -12,7 +10,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// markForCancel is a [database.Outbox]. Its mark is that of a consumer of the queue, so it also stops the
+// markForCancel is the Record of a [database.Outbox]. Its mark is that of a consumer of the queue, so it also stops the
 // copies that are already there.
 func (b *Box) markForCancel(ctx context.Context, ex driver.Execer, queue settle.Place, msg *settle.Message) (database.OutboxRecord, error) {
 	d := &settle.Delivery{ID: msg.ID, Headers: msg.Headers}
@@ -21,6 +19,9 @@ func (b *Box) markForCancel(ctx context.Context, ex driver.Execer, queue settle.
 		return nil, nil
 	}
 	t, err := b.open(ctx, ex)
+	if b.isMissing(ctx, ex, err) {
+		return nil, nil
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -31,17 +32,22 @@ func (b *Box) markForCancel(ctx context.Context, ex driver.Execer, queue settle.
 	if err != nil {
 		return nil, err
 	}
-	if foreign, err := b.isForeign(ctx, ex, m, d); foreign || err != nil {
+	foreign, err := b.isForeign(ctx, ex, m, d)
+	if err != nil {
 		return nil, err
 	}
-	if _, found, err := b.lookUp(ctx, ex, m); !found || err != nil {
+	if !foreign {
+		if _, found, err := b.lookUp(ctx, ex, m); err != nil {
+			return nil, err
+		} else if found {
+			return queuedRecord{b, m}, nil
+		}
+	}
+	if purged, err := b.wasPurged(ctx, ex, m, d); !purged {
 		return nil, err
 	}
-	return queuedRecord{b, m}, nil
+	return purgedRecord{}, nil
 }
-
-// erasedBody replaces the body of an erased record. It is JSON, which every payload column accepts.
-const erasedBody = `"erased"`
 
 // queuedRecord is the record of a job. It implements [database.OutboxRecord].
 type queuedRecord struct {
@@ -70,27 +76,5 @@ func (r queuedRecord) Erase(ctx context.Context, tx driver.Execer) error {
 	if err := r.Mark(ctx, tx); err != nil {
 		return err
 	}
-	for _, l := range []*schema.Layout{r.m.t.records, r.m.t.side} {
-		var set []string
-		for _, c := range []struct {
-			role  schema.Role
-			value string
-		}{{schema.RolePayload, erasedBody}, {schema.RoleHeaders, "{}"}, {schema.RoleKey, ""}} {
-			switch column := l.Column(c.role); {
-			case !l.Has(c.role) || column.ReadOnly:
-			case c.role != schema.RolePayload && !column.NotNull:
-				set = append(set, l.Q(c.role)+" = NULL")
-			case c.role != schema.RoleKey || column.Kind == schema.KindText:
-				set = append(set, l.Q(c.role)+" = "+l.In(c.role, r.b.db.Dialect.Literal(c.value)))
-			}
-		}
-		if len(set) == 0 {
-			continue
-		}
-		text := fmt.Sprintf("UPDATE %s SET %s WHERE %s = %s", l.Ref(), strings.Join(set, ", "), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
-		if _, err := r.b.store.Exec(ctx, tx, text, r.m.args(nil)); err != nil {
-			return r.b.explain("erasing a record", err)
-		}
-	}
-	return nil
+	return r.b.explain("erasing a record", r.b.blank(ctx, tx, r.m.t, []any{r.m.value}))
 }

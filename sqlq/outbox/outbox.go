@@ -163,7 +163,8 @@ type Box struct {
 }
 
 // New returns the outbox in table t. It does no I/O; the first call that uses the table reports an
-// invalid configuration. Queues of db then mark the record of a message that they cancel.
+// invalid configuration. Queues of db then mark the record of a message that they cancel, and an
+// app's DeleteJobs searches the outbox too.
 func New(db DB, t Table, o Options) *Box {
 	if t.Side == "" && t.Name != "" {
 		t.Side = t.Name + "_relay"
@@ -191,7 +192,7 @@ func New(db DB, t Table, o Options) *Box {
 	b.log.name = b.name
 	b.sideQueue = engine.NewQueue(b.db, b.sideTable("", 0))
 	if b.invalid = b.check(); b.invalid == nil {
-		database.AddOutbox(b.db, [...]string{t.Schema, t.Name, o.Header}, b.markForCancel)
+		database.AddOutbox(b.db, [...]string{t.Schema, t.Name, o.Header}, database.Outbox{Record: b.markForCancel, SearchForErasure: b.searchForErasure})
 	}
 	return b
 }
@@ -255,7 +256,7 @@ func (b *Box) check() error {
 		return b.store.Reject("Side", "same name as the records table", "use a different name for the relay table")
 	case strings.EqualFold(t.Receipts, t.Name), strings.EqualFold(t.Receipts, t.Side):
 		return b.store.Reject("Receipts", "same name as another table of the outbox", "use a different name for the receipts table")
-	case slices.ContainsFunc([]string{sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderContentEncoding, settle.HeaderReplyTo, priorityHeader, emptyBodyHeader, digestHeader},
+	case slices.ContainsFunc([]string{sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderContentEncoding, settle.HeaderReplyTo, priorityHeader, emptyBodyHeader, digestHeader, senderHeader},
 		func(taken string) bool { return strings.EqualFold(b.o.Header, taken) }):
 		return b.store.Reject("Header", fmt.Sprintf("header %q is reserved", b.o.Header), "use another name")
 	}

@@ -287,6 +287,7 @@ func (r *Relay) wait(ctx context.Context, try int) bool {
 type session struct {
 	Relay
 	t          *tables
+	senderName string // with OnMark; see [Box.senderName]
 	c          settle.Consumer
 	unsaved    unsavedQueue
 	sender     *sender
@@ -322,6 +323,11 @@ func (r *Relay) open(ctx context.Context) (*session, error) {
 		}
 	}
 	s := &session{Relay: *r, t: t, lost: make(chan struct{}), unsaved: unsavedQueue{added: make(chan struct{}, 1)}}
+	if r.Done == OnMark {
+		if s.senderName, err = b.senderName(ctx, b.db.DB, t); err != nil {
+			return nil, err
+		}
+	}
 	if err := s.checkPrivileges(ctx); err != nil {
 		return nil, err
 	}

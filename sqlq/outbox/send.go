@@ -310,9 +310,11 @@ func (s *session) prepareMessage(r *record) {
 	delete(headers, s.Box.o.Header) // it may have been copied from another message
 	delete(headers, legacyHeader)
 	delete(headers, digestHeader)
+	delete(headers, senderHeader)
 	delete(headers, database.OutboxNameHeader)
 	if s.Done == OnMark { // with OnConfirm, a consumer would see the relay's mark and skip it
 		headers[s.Box.o.Header] = r.idText
+		headers[senderHeader] = r.idText + ":" + s.senderName
 		if s.Box.o.Header != DefaultHeader {
 			headers[database.OutboxNameHeader] = s.Box.o.Header
 		}

@@ -26,6 +26,7 @@ func roundTrip(t *testing.T, db *database, box *outbox.Box, log *events) {
 	stop()
 	sent.Headers = settle.Headers{"a": "b", outbox.DefaultHeader: got[0].id}
 	delete(got[0].Headers, "x-settle-outbox-digest") // of an integer id
+	delete(got[0].Headers, "x-settle-outbox-sender")
 	assert.Equal(t, sent, got[0].Message)
 	awaitCounts(t, box, outbox.Counts{Waiting: 2})
 	for _, c := range got {

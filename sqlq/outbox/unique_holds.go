@@ -3,6 +3,8 @@ package outbox
 import (
 	"context"
 	"fmt"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -10,6 +12,15 @@ import (
 
 // destinationKey returns a unique key as the side table stores it: each destination has its own.
 func destinationKey(to, key string) string { return fmt.Sprintf("%q %s", to, key) }
+
+// keyWithoutDestination reverses destinationKey. It returns any other text unchanged.
+func keyWithoutDestination(stored string) string {
+	to, err := strconv.QuotedPrefix(stored)
+	if err != nil {
+		return stored
+	}
+	return strings.TrimPrefix(stored, to+" ")
+}
 
 // GetUniqueHold returns the time until which a key that was recorded with Unique.For is held for the
 // destination to, or sqlq.ErrNotFound if it is free.

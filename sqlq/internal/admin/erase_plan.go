@@ -46,7 +46,13 @@ func (t TableJobs) PlanErasure(ctx context.Context, f sqlq.JobFilter, table *act
 		}
 	}
 	plan.Skipped = s.skipped
-	plan.Apply = s.erase
+	plan.Apply = func(ctx context.Context, progress func(sqlq.JobResult)) (sqlq.JobResult, error) {
+		sum, err := s.erase(ctx, progress)
+		if err != nil {
+			return sum, err
+		}
+		return sum, s.eraseRecords(ctx)
+	}
 	return plan, nil
 }
 

@@ -43,6 +43,7 @@ type selection struct {
 	completions *completions // nil if the table has no batches
 	parts       []*selectedRows
 	skipped     []action.Skip
+	outboxes    []func(context.Context) error // see [selection.selectRecords]
 }
 
 // selectedRows is the rows that one search of a selection has found.
@@ -59,11 +60,14 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sqlq.JobResult, err
 		return sqlq.JobResult{}, err
 	}
 	sum, err := s.erase(ctx, nil)
+	if err != nil {
+		return sum, err
+	}
 	var skipped error
 	for _, skip := range s.skipped {
 		skipped = errors.Join(skipped, fmt.Errorf("%s: group %q was skipped, because %s; call DeleteJobs on its queue, or leave State empty", q.name, skip.Group, skip.Reason))
 	}
-	return sum, cmp.Or(err, errors.Join(skipped, q.remains(sum)))
+	return sum, errors.Join(skipped, q.remains(sum), s.eraseRecords(ctx))
 }
 
 // selectErased finds the jobs of a deletion, and changes nothing.
@@ -80,6 +84,9 @@ func (q *Queue) selectErased(ctx context.Context, d Deletion) (s *selection, err
 	}
 	s = &selection{Deletion: d, q: q}
 	s.findDeadLetterQueues()
+	if err := s.selectRecords(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.selectCompletions(ctx); err != nil {
 		return nil, err
 	}

@@ -2,9 +2,11 @@ package database
 
 import (
 	"context"
+	"iter"
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -25,18 +27,31 @@ type OutboxRecord interface {
 	Erase(ctx context.Context, tx driver.Execer) error
 }
 
-// An Outbox returns its record of a message in a queue, or nil.
-type Outbox func(ctx context.Context, ex driver.Execer, queue settle.Place, m *settle.Message) (OutboxRecord, error)
+// An Outbox is what the queues of a database handle ask of its outboxes.
+type Outbox struct {
+	// Record returns the record of a message in a queue, or nil if the message is not known to be from this outbox.
+	Record func(ctx context.Context, ex driver.Execer, queue settle.Place, m *settle.Message) (OutboxRecord, error)
+	// SearchForErasure finds the records that match a filter, in tx unless that is nil. finish erases those that
+	// were finished. It fails if one of the others has not been erased in the meantime.
+	SearchForErasure func(ctx context.Context, tx driver.Execer, f sqlq.JobFilter) (finish func(context.Context) error, err error)
+}
 
 type outboxes struct{ sync.Map }
 
-// AddOutbox makes an outbox known to [FindRecord]. It replaces the one with the same comparable key.
+// AddOutbox adds an outbox to [Outboxes]. It replaces the one with the same comparable key.
 func AddOutbox(db *Database, key any, o Outbox) { StateOf[outboxes](db).Store(key, o) }
+
+// Outboxes yields the outboxes of db, in any order.
+func Outboxes(db *Database) iter.Seq[Outbox] {
+	return func(yield func(Outbox) bool) {
+		StateOf[outboxes](db).Range(func(_, o any) bool { return yield(o.(Outbox)) })
+	}
+}
 
 // FindRecord asks the outboxes of db for the record of a message. It returns nil if none has one.
 func FindRecord(ctx context.Context, db *Database, ex driver.Execer, queue settle.Place, m *settle.Message) (record OutboxRecord, err error) {
-	for _, o := range StateOf[outboxes](db).Range {
-		if record, err = o.(Outbox)(ctx, ex, queue, m); record != nil || err != nil {
+	for o := range Outboxes(db) {
+		if record, err = o.Record(ctx, ex, queue, m); record != nil || err != nil {
 			break
 		}
 	}

@@ -1,0 +1,31 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+)
+
+func TestJobsDelete_SearchesTheOutboxForAllQueues(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.enqueue(s.orders, 1, settle.Message{Key: "robert"})
+	require.NoError(t, s.box.Publisher().Publish(t.Context(), settle.Message{To: "orders", Key: "annette"}))
+	const flags = " -key annette -outbox outbox -queue *"
+	records := func() string { return sqltest.Dump(t, s.orders.Database(), "outbox") }
+
+	unsent := s.run("jobs delete -yes" + flags)
+	assert.NotEqual(t, exitOK, unsent.code)
+	assert.Contains(t, unsent.errs, "unsent records")
+
+	s.exec("UPDATE outbox SET processed_at = 1")
+	assert.NotEqual(t, exitOK, s.run("jobs delete"+flags).code, "it needs a confirmation")
+	assert.Equal(t, exitOK, s.run("jobs delete -dry-run"+flags).code)
+	assert.Contains(t, records(), "annette")
+	assert.Equal(t, exitOK, s.run("jobs delete -yes"+flags).code)
+	assert.NotContains(t, records(), "annette")
+}
