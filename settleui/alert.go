@@ -72,7 +72,7 @@ func (h *handler) sectionLink(text string, to address) pageLink {
 }
 
 func (h *handler) serviceLink(name string) pageLink {
-	for _, box := range h.options.Outboxes {
+	for _, box := range h.outboxes() {
 		if strings.HasPrefix(name, box.Name()) { // also its relay
 			return h.sectionLink("Outbox", address{View: "outbox"})
 		}

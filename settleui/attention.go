@@ -62,7 +62,11 @@ func (h *handler) checkBackground(ctx context.Context) findings {
 			f.fail("The batches of "+batchTable(bs), err)
 		})
 	}
-	for _, box := range h.options.Outboxes {
+	boxes := h.outboxes()
+	if h.rt != nil && h.rt.Attention.Disabled { // it exempts the runtime's relays
+		boxes = h.options.Outboxes
+	}
+	for _, box := range boxes {
 		checks = append(checks, func(ctx context.Context, f *findings) {
 			item, err := triage.Outbox(ctx, box, 0)
 			if item != nil {

@@ -1,16 +1,53 @@
 package settleui
 
 import (
+	"context"
 	"net/http"
+	"slices"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/outbox"
 )
+
+// outboxes returns the outboxes of the options and of the runtime's relays, one for each table.
+func (h *handler) outboxes() []*outbox.Box {
+	all := slices.Clone(h.options.Outboxes)
+	if h.rt == nil {
+		return all
+	}
+	for _, service := range h.rt.AddedServices() {
+		relay, ok := service.(*outbox.Relay)
+		if !ok || relay == nil || relay.Box == nil || relay.Box.Database() == nil {
+			continue
+		}
+		if !slices.ContainsFunc(all, func(box *outbox.Box) bool { return box.Place() == relay.Box.Place() }) {
+			all = append(all, relay.Box)
+		}
+	}
+	return all
+}
+
+// relayError returns the current error of this process's relay of an outbox, or else the one that any relay has
+// stored in the oldest record.
+func (h *handler) relayError(ctx context.Context, box *outbox.Box) (string, error) {
+	name := (&outbox.Relay{Box: box}).Name()
+	for _, s := range h.services() {
+		if s.Source == name && s.Err != nil {
+			return s.Err.Error(), nil
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
+	defer cancel()
+	text, err := box.SendError(ctx)
+	return h.sees.cause(text), err
+}
 
 // outboxCard is one outbox on its page.
 type outboxCard struct {
 	summary
 	Figures       []figure
 	Dead, Letters string
+	RelayError    string
 }
 
 func (h *handler) showOutboxes(w http.ResponseWriter, r *http.Request) {
@@ -18,11 +55,15 @@ func (h *handler) showOutboxes(w http.ResponseWriter, r *http.Request) {
 		frame
 		Boxes []outboxCard
 	}{frame: h.frame("Outbox", r)}
-	for _, box := range h.options.Outboxes {
+	for _, box := range h.outboxes() {
 		s := summarize(r.Context(), outboxQueue(box))
 		d := s.depth
+		relayError, err := h.relayError(r.Context(), box)
+		if err != nil && s.Err == "" {
+			s.Err = err.Error()
+		}
 		view.Boxes = append(view.Boxes, outboxCard{
-			summary: s, Dead: optional(d.Dead), Letters: s.DeadList(),
+			summary: s, Dead: optional(d.Dead), Letters: s.DeadList(), RelayError: cut(relayError, evidenceSize),
 			Figures: []figure{{"Ready", optional(d.Ready)}, {"Running", optional(d.InWork)}, {"Scheduled", optional(d.Delayed)}, oldest(d)},
 		})
 	}

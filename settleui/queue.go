@@ -237,7 +237,7 @@ func (h *handler) findAt(ctx context.Context, at address) (queue, error) {
 // find returns the queue with the given key.
 func (h *handler) find(ctx context.Context, key string) (queue, error) {
 	all := append(h.subscribed(), h.tableQueues(key)...)
-	for _, box := range h.options.Outboxes {
+	for _, box := range h.outboxes() {
 		all = append(all, outboxQueue(box))
 	}
 	hasKey := func(q queue) bool { return q.Key == key }

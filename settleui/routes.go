@@ -172,7 +172,7 @@ func (h *handler) hasSection(view string) bool {
 	case "batches":
 		return len(h.options.Batches) > 0
 	case "outbox":
-		return len(h.options.Outboxes) > 0
+		return len(h.outboxes()) > 0
 	case "services":
 		return len(h.services()) > 0
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
-	"github.com/settlemq/settle/sqlq/outbox"
 )
 
 const (
@@ -38,43 +37,6 @@ func Backlog(ctx context.Context, queue string, d settle.Depth, taken time.Time,
 	}
 	text := fmt.Sprintf("The oldest due message has waited for %v, and the backlog is not shrinking.", after.Age.Round(time.Second))
 	return []control.Attention{{Kind: symptom.Stalled, Queue: queue, Text: text}}, nil
-}
-
-// OutboxItem is a problem of an outbox.
-type OutboxItem struct {
-	control.Attention
-	Dead bool // it is about dead letters
-}
-
-// Outbox returns an item for records that no relay sends, or else for dead letters, or nil. It takes 2 s
-// if a record is late. A positive maxAge reports every record of that age, even if the outbox is draining.
-func Outbox(ctx context.Context, box *outbox.Box, maxAge time.Duration) (*OutboxItem, error) {
-	d, err := box.Depth(ctx)
-	late := err == nil && isOlder(d, cmp.Or(maxAge, symptom.DefaultAfter))
-	if late && maxAge == 0 {
-		before := d
-		ctxtime.Sleep(ctx, recheckAfter)
-		d, err = box.Depth(ctx)
-		late = standsStill(before, d) && count(d.InWork) == 0
-	}
-	if err != nil {
-		return nil, err
-	}
-	item := &OutboxItem{Attention: control.Attention{Kind: symptom.Service, Name: box.Name()}, Dead: !late}
-	if item.Dead {
-		item.Severity = settle.SeverityWarning
-	}
-	switch dead := count(d.Dead); {
-	case late:
-		item.Text = fmt.Sprintf("The next record has been due for %v: no relay runs, or sending fails.", d.Age.Round(time.Second))
-	case dead == 1:
-		item.Text = "The outbox has 1 dead letter."
-	case dead > 1:
-		item.Text = fmt.Sprintf("The outbox has %d dead letters.", dead)
-	default:
-		return nil, nil
-	}
-	return item, nil
 }
 
 func count(n *int) int { return *cmp.Or(n, new(0)) }

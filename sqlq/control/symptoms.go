@@ -24,7 +24,8 @@ const (
 	maxErrorLength = 500 // bytes
 )
 
-// AttentionOf returns the symptoms of a runtime in this process, most urgent first. It needs no
+// AttentionOf returns the symptoms of a runtime in this process, most urgent first. It adds a warning for
+// each service whose failure affects readiness, but has not yet lasted long enough to be a symptom. It needs no
 // control table.
 func AttentionOf(rt *settle.Runtime) (all []Attention) {
 	for _, s := range rt.Symptoms() {
@@ -35,13 +36,44 @@ func AttentionOf(rt *settle.Runtime) (all []Attention) {
 		} else {
 			a.Name = cmp.Or(s.Name, s.Source)
 		}
-		if s.Err != nil {
-			a.Err = strings.ToValidUTF8(display.Cut(fmt.Sprint(s.Err), maxErrorLength), "\uFFFD")
-		}
+		a.Err = errorText(s.Err)
 		all = append(all, a)
+	}
+	for _, a := range failingServices(rt) {
+		// A service may have another symptom, such as dead letters, and a list has one item for each subject.
+		switch i := slices.IndexFunc(all, a.sameSubject); {
+		case i < 0:
+			all = append(all, a)
+		case !all[i].outranks(a):
+			all[i] = a
+		}
 	}
 	sortByUrgency(all)
 	return all
+}
+
+// failingServices returns a warning for each service whose current error can make the process unready.
+func failingServices(rt *settle.Runtime) (all []Attention) {
+	if running := rt.RunContext(); running == nil || running.Err() != nil || rt.Attention.Disabled {
+		return nil
+	}
+	for _, s := range rt.Services() {
+		if s.Err != nil && !symptom.IsTolerated(s.Err) {
+			all = append(all, Attention{
+				Kind: symptom.Service, Severity: settle.SeverityWarning, Name: s.Source,
+				Text: symptom.FailureText(s.Err), Err: errorText(s.Err), Since: s.Since.UTC(),
+			})
+		}
+	}
+	return all
+}
+
+// errorText returns an error as a report stores it, or "" for nil.
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return strings.ToValidUTF8(display.Cut(fmt.Sprint(err), maxErrorLength), "\uFFFD")
 }
 
 // ReportRuntime implements [settle.Control].

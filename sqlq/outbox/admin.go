@@ -32,14 +32,20 @@ func (b *Box) Place() settle.Place {
 }
 
 // Depth returns the backlog, with each count capped at 100,000. Ready records are due to be sent,
-// and in-flight ones are leased to a relay. Delayed records wait for their mark, a retry or their
-// Delay. Dead ones were set aside. Age is how long the next record has been due; it grows if the
-// relays fall behind. Use Depth for monitoring, and [Box.Count] for exact numbers.
+// and in-flight ones are leased to a relay, which sends them or waits to try again. Delayed records wait
+// for their mark or their Delay. Dead ones were set aside. Age is how long the oldest ready or in-flight
+// record has been due, so it grows if the relays fall behind or the broker is unavailable; see
+// [Box.SendError]. Use Depth for monitoring, and [Box.Count] for exact numbers.
 func (b *Box) Depth(ctx context.Context) (settle.Depth, error) {
-	if _, err := b.open(ctx, b.db.DB); err != nil {
+	oldest, err := b.oldestDue(ctx)
+	if err != nil {
 		return settle.Depth{}, err
 	}
-	return engine.NewQueue(b.db, b.sideTable("", defaultLease)).Depth(ctx, stateAside)
+	d, err := engine.NewQueue(b.db, b.sideTable("", defaultLease)).Depth(ctx, stateAside)
+	if err == nil {
+		d.Age = new(oldest.age())
+	}
+	return d, err
 }
 
 // Count returns the exact number of unfinished records. It scans them all, so use [Box.Depth] for

@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 
@@ -65,6 +66,7 @@ func resultOf(r *record, err error) dispatch.Result {
 		kind = dispatch.Misconfigured
 	case kind == dispatch.Unavailable && !errors.Is(err, settle.ErrBlocked) && outage.IsConnectionFailure(err):
 		kind = dispatch.Unreachable
+		err = fmt.Errorf("the broker is unreachable: %w", err) // the record stores it, for other processes
 	}
 	return dispatch.Result{Kind: kind, Err: err}
 }

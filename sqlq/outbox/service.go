@@ -39,8 +39,10 @@ func (r *Relay) publisherFailure(err error) error {
 	kind := classify(err)
 	switch {
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
+	case errors.Is(err, settle.ErrBlocked):
+		return symptom.Explain("No record is sent, because the broker blocks publishers.", err)
 	case kind.Unanswered(), outage.IsConnectionFailure(err):
-		return err
+		return symptom.Explain("No record is sent, because the broker is unreachable or does not answer.", err)
 	case isConfigError(err) && !r.health.confirmed.Load():
 		return err
 	}
@@ -83,6 +85,13 @@ func (h *health) idle(stale time.Duration) {
 		h.sending = nil
 	}
 	h.report(h.sending)
+}
+
+// failing reports whether the relay has a current error.
+func (h *health) failing() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.database != nil || h.sending != nil
 }
 
 // joined returns both errors, and is tolerated if each of them is. The caller holds mu.
