@@ -29,6 +29,7 @@ func Erase(t *testing.T, db *engine.Database, locks ...sqlq.Form) {
 		"rejected":   eraseRejectedRow,
 		"literal":    eraseByLiteralValue,
 		"ambiguous":  eraseByAmbiguousID,
+		"followers":  eraseFollowers,
 		"many":       eraseMany,
 		"locks": func(t *testing.T, db *engine.Database, table sqlq.Table) {
 			for i, form := range locks {

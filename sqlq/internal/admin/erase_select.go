@@ -44,6 +44,9 @@ type selection struct {
 	parts       []*selectedRows
 	skipped     []action.Skip
 	outboxes    []func(context.Context) error // see [selection.selectRecords]
+
+	// end is the highest row id before the latest walk of the job table. If after is set, a walk begins above it.
+	end, after string
 }
 
 // selectedRows is the rows that one search of a selection has found.
@@ -60,6 +63,9 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sqlq.JobResult, err
 		return sqlq.JobResult{}, err
 	}
 	sum, err := s.erase(ctx, nil)
+	if err == nil {
+		sum, err = s.eraseFollowers(ctx, sum)
+	}
 	if err != nil {
 		return sum, err
 	}
@@ -329,6 +335,13 @@ func (s *selection) walk(ctx context.Context, e *erasure, f sqlq.JobFilter) (ids
 		return nil, err
 	}
 	rows := &stream{table: flat.Ref() + " AS t", where: "1 = 1", keys: []sortKey{{role: schema.RoleID, descending: true}}}
+	if s.after != "" {
+		rows.keys[0].descending = false
+		rows.After = []string{s.after}
+	}
+	if err := s.markEnd(ctx, e); err != nil {
+		return nil, err
+	}
 	rows.narrow, rows.args = e.inGroups()
 	if e.l.Has(schema.RoleGroup) {
 		rows.group = e.l.Out(schema.RoleGroup, "t")
