@@ -3,6 +3,7 @@ package sqlq_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -122,6 +123,9 @@ func TestUnique_JobStartsUnderAStreamOfTransactions(t *testing.T) {
 			{name: "handler_tx", unique: waiting, inTx: true},
 			{name: "fair", unique: waiting, table: func(table *sqlq.Table) { table.FairBy = "key" }},
 			{name: "fifo", unique: waiting, table: func(table *sqlq.Table) { table.FIFO = true }},
+			{name: "advisory", unique: waiting, table: func(table *sqlq.Table) {
+				table.Form = sqlq.AdvisoryLock{Key: fmt.Sprintf("busy-%d-{id}", time.Now().UnixNano())}
+			}},
 		} {
 			t.Run(c.name, func(t *testing.T) {
 				table := sqlq.Jobs(c.name, "main")

@@ -92,6 +92,10 @@ func (f *advisoryLock) claim(ctx context.Context, n int, in scope) ([]*row, erro
 // lock acquires the locks of up to n due rows and then claims the rows.
 func (f *advisoryLock) lock(ctx context.Context, pin *pinned, n int, in scope) ([]*row, error) {
 	s := f.s
+	var wait []driver.Step // it must share the transaction that counts the attempt
+	if last := len(in.first) - 1; in.waiting != nil {
+		in.first, wait = in.first[:last:last], in.first[last:]
+	}
 	look := in.scan(&s.cursor, in.TryLocks)
 	vs := s.values()
 	vs.Limit = int64(n)
@@ -116,7 +120,7 @@ func (f *advisoryLock) lock(ctx context.Context, pin *pinned, n int, in scope) (
 		}
 		return nil, err
 	}
-	rows, err := f.claimLocked(ctx, pin, ids)
+	rows, err := f.claimLocked(ctx, pin, ids, wait)
 	if err != nil {
 		if s.queue.DB.Refuses(err) && f.unlockOthers(ctx, pin, nil, ids, locks) == nil {
 			err = errors.Join(err, errLocksReleased)
@@ -157,13 +161,14 @@ func (f *advisoryLock) tryLocks(ctx context.Context, pin *pinned, vs *schema.Val
 	return ids, locks, err
 }
 
-// claimLocked counts the attempts of the locked rows that are still due, and returns them.
-func (f *advisoryLock) claimLocked(ctx context.Context, pin *pinned, ids []any) (rows []*row, err error) {
+// claimLocked counts the attempts of the locked rows that are still due, and returns them. The steps in first
+// precede that.
+func (f *advisoryLock) claimLocked(ctx context.Context, pin *pinned, ids []any, first []driver.Step) (rows []*row, err error) {
 	s := f.s
 	vs := s.values()
 	vs.Lists = &schema.RowLists{IDs: s.queue.DB.Dialect.List(ids)}
 	step := s.claimStep(s.stmts.ClaimMany, &vs, &rows, schema.NewScanner(s.layout))
-	if err := pin.conn.Batch(ctx, []driver.Step{step}); err != nil {
+	if err := pin.conn.Batch(ctx, append(first, step)); err != nil {
 		return nil, err
 	}
 	rows = s.claims.marked(rows, func(r *row) bool { return s.layout.Has(schema.RoleAttempt) && r.flight.Fence().Attempt < 2 })
