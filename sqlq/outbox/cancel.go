@@ -73,8 +73,15 @@ func (r queuedRecord) Mark(ctx context.Context, tx driver.Execer) error {
 
 // Erase keeps the marked row, so that consumers skip a copy that is still on its way.
 func (r queuedRecord) Erase(ctx context.Context, tx driver.Execer) error {
+	before, err := (&erasure{Box: r.b, t: r.m.t}).readByID(ctx, tx, []any{r.m.value}, 0)
+	if err != nil {
+		return r.b.explain("reading a record", err)
+	}
 	if err := r.Mark(ctx, tx); err != nil {
 		return err
+	}
+	if err := r.b.deleteHolds(ctx, tx, r.m.t, before); err != nil {
+		return r.b.explain("freeing the key of Unique.For", err)
 	}
 	return r.b.explain("erasing a record", r.b.blank(ctx, tx, r.m.t, []any{r.m.value}))
 }

@@ -193,6 +193,7 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (ste
 	if err != nil {
 		return step, err
 	}
+	var erased []*storedRecord
 	for _, r := range current {
 		switch id := schema.IDText(r.id); {
 		case !e.marks && !r.finished(): // it has been redriven
@@ -201,6 +202,7 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (ste
 			step.busy = append(step.busy, r.id)
 		default:
 			step.erased = append(step.erased, r.id)
+			erased = append(erased, r)
 		}
 	}
 	if len(step.erased) == 0 {
@@ -210,6 +212,9 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (ste
 		return step, err
 	}
 	if err := e.blank(ctx, tx, e.t, step.erased); err != nil {
+		return step, err
+	}
+	if err := e.deleteHolds(ctx, tx, e.t, erased); err != nil {
 		return step, err
 	}
 	blank, err := e.blankAmong(ctx, tx, step.erased)

@@ -28,6 +28,7 @@ type storedRecord struct {
 	job     sqlq.Job // Size is that of the whole body
 	marked  bool     // in the records table
 	state   string   // empty without a row in the side table
+	hold    string   // the id of the hold that it has created, or ""
 	claimed bool     // a relay has leased it
 }
 
@@ -153,6 +154,7 @@ func (r *storedRecord) addFields(key string, headers []byte) {
 	m := &r.job.Message
 	m.Key = cmp.Or(key, m.Key)
 	if len(headers) > 0 {
+		r.hold = string(schema.HeaderValue(headers, schema.HoldHeader))
 		m.Headers, _ = schema.StoredHeaders(headers) // invalid headers are searched as text
 		unpack(m)
 	}

@@ -234,6 +234,9 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*pendingIn
 		if err != nil {
 			return nil, settle.Permanent(fmt.Errorf("%s: message %d: %w", b.name, i, err))
 		}
+		if m.Unique.For > 0 {
+			b.linkHold(t, *m, args)
+		}
 		if answer >= 0 {
 			texts = append(slices.Clip(texts), t.keyed.record)
 		}

@@ -17,7 +17,8 @@ import (
 // the same key. Both rows therefore store one random token.
 
 // HoldHeader has the token in a hold. In its message, the token is followed by the hold's URL-escaped group and
-// by its key, each after a space. Handlers and listings do not see it.
+// by its key, each after a space. In the record of an outbox, it is the id of the hold. Handlers and listings do
+// not see it.
 const HoldHeader = "x-settle-hold"
 
 // CanOwnHolds reports whether statements may write [HoldHeader] to a hold. A column that the database restricts

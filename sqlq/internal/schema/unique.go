@@ -106,9 +106,14 @@ func HoldGroup(group string) string { return group + "/unique" }
 // Once returns the statements of [Dialect.Once] for a row with the key :unique in the group :group.
 // They may also name :absent, which is 0 or a result of [KeyGuards].Peek. If timed is true,
 // a separate row :hold_id in :hold_group holds the key for :hold_for microseconds; see [HoldGroup].
+// It has that id even if it takes over an expired hold.
 func (l *Layout) Once(row *Insertion, timed bool) []string {
 	if timed {
-		return l.d.Once(l, row, HoldRow(l))
+		hold := HoldRow(l)
+		if !l.Column(RoleID).Default {
+			hold.Owner = l.Q(RoleID)
+		}
+		return l.d.Once(l, row, hold)
 	}
 	return l.d.Once(l, row.WithKey(l), nil)
 }
