@@ -115,7 +115,7 @@ type Table struct {
 	// Side is the name of the relay table, which CreateTable creates. The default is Name +
 	// "_relay".
 	//
-	// Its column state is "waiting", "set aside", "done", "dead", "dropped" or "expired". due_at is
+	// Its column state is "waiting", "set aside", "done", "dead", "dropped", "expired" or "sent". due_at is
 	// the time of the next send, or when the record stopped waiting. next_send is the number of that
 	// send, and reason is the last error.
 	Side string
