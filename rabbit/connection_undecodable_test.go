@@ -320,7 +320,7 @@ func TestUndecodable_WithoutDeadLetterQueueStaysAndIsReported(t *testing.T) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": kind})
 		publishTo(t, ch, queue, amqp.Publishing{MessageId: "bad", Headers: amqp.Table{"h": make([]any, 9000)}}, amqp.Publishing{})
-		s := serve(t, &QuorumQueue{Broker: b, Queue: queue, UseExisting: true}, settle.Options{}, acks)
+		s := serve(t, &QuorumQueue{Broker: b, Queue: queue}, settle.Options{}, acks)
 		eventually(t, func() bool { return s.noticed(settle.NoticeRefused) > 0 && ackCount(s) == 1 }, "one is reported, and the other handled")
 		assert.Equal(t, "bad", s.notice(settle.NoticeRefused).Delivery.ID)
 		s.stop()
