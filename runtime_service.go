@@ -210,7 +210,7 @@ func (s *service) findings(after time.Duration) []symptom.Finding {
 	case s.status.State == StateEnded:
 		f.Text = "The service has stopped."
 	case f.Err != nil:
-		f.Text = symptom.FailureText(f.Err)
+		f.Text = cmp.Or(symptom.OutageText(f.Err), "The service keeps failing.")
 	case s.status.State == StateOpening:
 		f.Text = "The service has not reported since its start."
 	case heartbeat > 0 && now.Sub(s.reported) > heartbeat:

@@ -25,7 +25,7 @@ const (
 )
 
 // AttentionOf returns the symptoms of a runtime in this process, most urgent first. It adds a warning for
-// each service whose failure affects readiness, but has not yet lasted long enough to be a symptom. It needs no
+// each outbox relay whose broker is unavailable, until that has lasted long enough to be a symptom. It needs no
 // control table.
 func AttentionOf(rt *settle.Runtime) (all []Attention) {
 	for _, s := range rt.Symptoms() {
@@ -39,7 +39,7 @@ func AttentionOf(rt *settle.Runtime) (all []Attention) {
 		a.Err = errorText(s.Err)
 		all = append(all, a)
 	}
-	for _, a := range failingServices(rt) {
+	for _, a := range serviceOutages(rt) {
 		// A service may have another symptom, such as dead letters, and a list has one item for each subject.
 		switch i := slices.IndexFunc(all, a.sameSubject); {
 		case i < 0:
@@ -52,16 +52,16 @@ func AttentionOf(rt *settle.Runtime) (all []Attention) {
 	return all
 }
 
-// failingServices returns a warning for each service whose current error can make the process unready.
-func failingServices(rt *settle.Runtime) (all []Attention) {
+// serviceOutages returns a warning for each service that reports a [symptom.Outage].
+func serviceOutages(rt *settle.Runtime) (all []Attention) {
 	if running := rt.RunContext(); running == nil || running.Err() != nil || rt.Attention.Disabled {
 		return nil
 	}
 	for _, s := range rt.Services() {
-		if s.Err != nil && !symptom.IsTolerated(s.Err) {
+		if text := symptom.OutageText(s.Err); text != "" {
 			all = append(all, Attention{
 				Kind: symptom.Service, Severity: settle.SeverityWarning, Name: s.Source,
-				Text: symptom.FailureText(s.Err), Err: errorText(s.Err), Since: s.Since.UTC(),
+				Text: text, Err: errorText(s.Err), Since: s.Since.UTC(),
 			})
 		}
 	}

@@ -40,9 +40,9 @@ func (r *Relay) publisherFailure(err error) error {
 	switch {
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
 	case errors.Is(err, settle.ErrBlocked):
-		return symptom.Explain("No record is sent, because the broker blocks publishers.", err)
+		return symptom.Outage("No record is sent, because the broker blocks publishers.", err)
 	case kind.Unanswered(), outage.IsConnectionFailure(err):
-		return symptom.Explain("No record is sent, because the broker is unreachable or does not answer.", err)
+		return symptom.Outage("No record is sent, because the broker is unreachable or does not answer.", err)
 	case isConfigError(err) && !r.health.confirmed.Load():
 		return err
 	}
