@@ -201,7 +201,12 @@ func (g guards) before(o *outgoing, ex Execer) *schema.Statement {
 
 // failUncommitted fails all rows if [database.UncommittedKeys] finds a key, and reports whether it did.
 func (q *Queue) failUncommitted(ctx context.Context, tx Execer, in *inserts, rows []outgoing) bool {
-	errs := database.UncommittedKeys(ctx, q.db, tx, in.layout, in.rules, storedKeys(rows))
+	keys := make([]schema.WantedKey, len(rows))
+	for i, key := range storedKeys(rows) {
+		u := rows[i].Unique
+		keys[i] = schema.WantedKey{StoredKey: key, LocksHolder: u != nil && (u.Waiting || u.HoldFor > 0)}
+	}
+	errs := database.UncommittedKeys(ctx, q.db, tx, in.layout, in.rules, keys)
 	for i, err := range errs {
 		rows[i].fail(fmt.Errorf("%s: publishing: %w", q.name, err))
 	}

@@ -164,12 +164,13 @@ func (t *tables) probe(all []*pendingInsert, impatient bool) (keyed bool) {
 
 // uncommittedKeys returns the error of a publish if [database.UncommittedKeys] finds a key.
 func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert) error {
-	keys := make([]schema.StoredKey, len(all))
+	keys := make([]schema.WantedKey, len(all))
 	for i, a := range all {
 		keys[i].Key, _ = a.args["unique"].(string)
 		keys[i].Group = stateWaiting
 		if a.For > 0 {
 			keys[i].Group = schema.HoldGroup(stateWaiting)
+			keys[i].LocksHolder = true
 		}
 	}
 	var rules schema.SetRules

@@ -11,6 +11,7 @@ var (
 	_ schema.Server             = dialect{}
 	_ schema.StatementClock     = dialect{}
 	_ schema.KeyGuarder         = dialect{}
+	_ schema.KeyProber          = dialect{}
 	_ schema.PayloadGuard       = dialect{}
 	_ schema.SequenceErrors     = dialect{}
 	_ schema.Suppressor         = dialect{}

@@ -19,8 +19,9 @@ import (
 
 // This file enqueues the due jobs of a store. One transaction claims a batch of rows, publishes their jobs
 // and advances them. It does not wait for the application's transactions: a row whose unique key is locked
-// fails, like one whose job is rejected. Unless the error names the rows at fault, a failed batch is repeated
-// in parts, and a failed part row by row. The rows at fault then record their error instead of publishing.
+// fails, like one whose job is rejected. A batch that meets a lock is repeated with a probe of its keys, whose
+// error names the rows at fault. After any other error that names none, a batch is repeated in parts, and a
+// failed part row by row. The rows at fault then record their error instead of publishing.
 
 const (
 	storeBatchRows = 512
@@ -69,7 +70,8 @@ type storeResult struct {
 type storeBatch struct {
 	runs    []*rowRuns
 	full    bool
-	skipped int // jobs that were duplicates
+	probed  bool // its publish has looked for all locked keys first
+	skipped int  // jobs that were duplicates
 }
 
 // rowRuns is a claimed row that has been advanced in memory.
@@ -114,6 +116,8 @@ func (r *storeRound) enqueue(ctx context.Context, claim storeClaim, mode storeMo
 		return err
 	case mode != rowByRow && r.blame(b, err):
 		return r.enqueue(ctx, claim, mode)
+	case mode == wholeBatch && !b.probed && database.Blocked(r.db, err): // the worker now expects locks, and so probes
+		return r.enqueue(ctx, claim, wholeBatch)
 	case len(claim.names) > storePartRows:
 		return r.repeat(ctx, claim, err, storePartRows, batchPart)
 	case mode != rowByRow:
@@ -192,6 +196,7 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim, mode storeMode) 
 		blockedAt := r.blockedAt.Load()
 		contended := blockedAt != nil && time.Since(*blockedAt) < blockedMemory
 		limits := patience(mode, contended, rows, time.Since(began))
+		b.probed = limits.Probe
 		r.advance(b, rows, now)
 		b.full = b.full || len(rows) == r.limit
 		publishing, err := database.Impatient(ctx, r.db, tx, limits)
@@ -234,6 +239,7 @@ func patience(mode storeMode, contended bool, rows []*storedRow, claiming time.D
 	switch {
 	case mode == wholeBatch:
 		p.Search = time.Second + 4*claiming
+		p.Probe = contended
 	case len(rows) == 1:
 		p.Statement <<= min(max(rows[0].failures, 0), 10)
 	}

@@ -130,10 +130,7 @@ func TestStoreServe_ContinuesWhileATransactionHoldsUniqueKeys(t *testing.T) {
 		serveStore(t, p.Store)
 		p.await(len(all) - len(held))
 		sqltest.Eventually(t, p.db.Database(), len(held), "SELECT count(*) FROM stored_schedules WHERE failing = 1")
-		cause := "SQLSTATE 55P03"          // the lock timeout, and not that of the publish
-		if _, ok := p.db.(*mysql.DB); ok { // asking for the key's lock could extend it to the neighbouring keys
-			cause = "an uncommitted message"
-		}
+		const cause = "an uncommitted message" // the search has named the key, and no publish has timed out
 		for _, s := range held {
 			require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(p.get(s.Name).Err), cause) }, sqltest.Deadline, 10*time.Millisecond, s.Name)
 			assert.True(t, p.get(s.Name).RunRequested)

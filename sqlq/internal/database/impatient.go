@@ -23,6 +23,9 @@ type Patience struct {
 	// Search, if set, lets a publish call [UncommittedKeys], and limits the time of that. The search needs a
 	// second connection, which a small pool may not have.
 	Search time.Duration
+	// Probe lets [UncommittedKeys] also try the lock of each key. That costs about as much as the publish, so it is
+	// for a caller that has just met a lock.
+	Probe bool
 }
 
 // lockWaitLimiter is a dialect with a statement that limits the lock waits of the rest of a transaction.
@@ -45,7 +48,7 @@ const rowPatience = 200 * time.Microsecond
 // impatientTx is the result of [Impatient].
 type impatientTx struct {
 	driver.Tx
-	Patience // zero if the server limits the waits
+	Patience // without durations if the server limits the waits
 }
 
 // Impatient returns tx with limits on its waits, which may last until it ends. [Blocked] recognizes the error
@@ -56,7 +59,7 @@ func Impatient(ctx context.Context, db *Database, tx driver.Execer, p Patience) 
 		return tx, nil
 	}
 	if d, ok := db.Dialect.(lockWaitLimiter); ok {
-		return impatientTx{Tx: ours}, tx.Batch(ctx, []driver.Step{d.LockTimeoutStep(p.Lock)})
+		return impatientTx{ours, Patience{Probe: p.Probe}}, tx.Batch(ctx, []driver.Step{d.LockTimeoutStep(p.Lock)})
 	}
 	return impatientTx{ours, p}, nil
 }
