@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -22,6 +24,9 @@ import (
 // Sync makes the schedules whose names begin with prefix equal to the list, in one transaction. It puts
 // those that are new or differ, and deletes those that are not listed. An empty list deletes all of them.
 // No character of prefix is special, and an empty prefix selects the whole store.
+//
+// End the prefix with a separator. Sync fails if it would delete a name that continues the prefix's last letter
+// or digit with another, as "user/10" continues "user/1".
 //
 // Like Put, Sync ends no pause, and keeps the instants that are due. It does not write an unchanged
 // schedule. Concurrent calls with the same prefix take turns, so the result is one of their lists.
@@ -90,6 +95,12 @@ func (l *syncList) has(r *storedRow) bool {
 	return put != nil && r.hasDefinition(put.def) && (r.paused || !put.paused)
 }
 
+// continuesWord reports whether name, which begins with prefix, continues the prefix's last word or number.
+func continuesWord(prefix, name string) bool {
+	inWord := func(r rune, _ int) bool { return unicode.In(r, unicode.Letter, unicode.Number, unicode.Mark) }
+	return inWord(utf8.DecodeLastRuneInString(prefix)) && inWord(utf8.DecodeRuneInString(name[len(prefix):]))
+}
+
 // isStored reports whether the table equals the list already.
 func (l *syncList) isStored(ctx context.Context, t *storeTable, ex driver.Execer) (bool, error) {
 	equal, count := true, 0
@@ -136,7 +147,7 @@ func (l *syncList) store(ctx context.Context, t *storeTable, tx driver.Execer) e
 type syncChanges struct {
 	created, updated      rowSet
 	deleted, placeholders []string
-	invalid               error // the first that the rule of a put has returned
+	invalid               error // the first reason to write nothing
 }
 
 // lockChanges locks the reserved rows and those that differ from the list, and returns what to write.
@@ -144,12 +155,17 @@ func (l *syncList) lockChanges(ctx context.Context, t *storeTable, tx driver.Exe
 	missing := maps.Clone(l.puts)
 	differing := slices.Clone(reserved)
 	err = t.scanPrefix(ctx, tx, l.prefix, l.fenced, func(r *storedRow) bool {
-		if l.has(r) {
+		switch {
+		case l.has(r):
 			delete(missing, r.name)
-		} else if r.name != l.prefix {
+		case l.puts[r.name] == nil && !r.isPlaceholder() && continuesWord(l.prefix, r.name):
+			c.invalid = fmt.Errorf("the sync would delete %q, which continues the last word or number of the prefix; "+
+				"end the prefix with a separator such as \"/\", or remove that schedule with Delete", r.name)
+			differing = reserved // so that it locks no schedule of another owner
+		case r.name != l.prefix:
 			differing = append(differing, r.name)
 		}
-		return true
+		return c.invalid == nil
 	})
 	if err != nil {
 		return c, err

@@ -75,9 +75,9 @@ func (p *storeProcess) bothWays(prepare func(), change func(*Store), check func(
 }
 
 func TestStoreSync_ChangesOnlyALiteralPrefix(t *testing.T) {
-	names := []string{"A", "a", "a ", "a%", "a%b", `a\`, `a\%`, "a_", "a_b", "ab", "aä", "aäb", "aå", "a\ud7ff", "a\ue000", "a\U0010ffff", "a\U0010ffffb", "b", "\U0010ffff"}
+	names := []string{"A", "a", "a ", "a%", "a%b", `a\`, `a\%`, "a_", "a_b", "a~", "a€", "a€b", "a₭", "a\ud7ff", "a\ue000", "a\U0010ffff", "a\U0010ffffb", "b", "\U0010ffff"}
 	eachStore(t, func(t *testing.T, p *storeProcess) {
-		for _, prefix := range []string{"", "a", "a%", "a_", `a\`, "aä", "a\ud7ff", "a\U0010ffff", "\U0010ffff", "c", strings.Repeat("a", maxName-1)} {
+		for _, prefix := range []string{"", "a", "a%", "a_", `a\`, "a€", "a\ud7ff", "a\U0010ffff", "\U0010ffff", "c", strings.Repeat("a", maxName-1)} {
 			for _, listed := range [][]string{nil, {prefix + "b", prefix + "c"}, {prefix}} {
 				if slices.Contains(listed, "") {
 					continue
