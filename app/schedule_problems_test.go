@@ -1,7 +1,6 @@
 package app_test
 
 import (
-	"slices"
 	"testing"
 	"time"
 
@@ -11,35 +10,9 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
-	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
-
-func TestSchedule_ReportsANameThatTwoServicesUse(t *testing.T) {
-	t.Parallel()
-	db := openSQLite(t)
-	services := make(map[*app.App[*sqlite.Queue]]*logLines)
-	for _, table := range []string{"shop_jobs", "billing_jobs"} {
-		a, log := migrated(t, db, app.Config{Table: sqlq.Jobs(table, "")})
-		a.Runtime.Attention.After = time.Second
-		a.Schedule("cleanup", schedule.Every(time.Second), a.Queue("default", 1), greet.Periodic(nil))
-		services[a] = log
-	}
-	for a := range services {
-		start(t, a.Run)
-	}
-	for a, log := range services {
-		log.await(t, "app.Config.TablePrefix")
-		require.Eventually(t, func() bool {
-			return slices.ContainsFunc(control.AttentionOf(a.Runtime), func(item control.Attention) bool {
-				return item.Name == "cleanup" && item.Severity == settle.SeverityWarning
-			})
-		}, sqltest.Deadline, 5*time.Millisecond)
-		assert.NoError(t, a.Runtime.Ready())
-	}
-}
 
 // After a slow restart, the lease of the job that crashed has expired. Its last delivery can then
 // precede the scheduler's start.

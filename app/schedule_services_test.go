@@ -78,7 +78,9 @@ func TestSchedule_GivesEachServiceAllRunsOfASharedName(t *testing.T) {
 
 			billing.queues = []string{"invoices"}
 			start(t, billing.build(t, db).Run)
-			shop.types = []string{"shop.purge"}
+			if !enqueueOnly { // otherwise it would not handle the old type
+				shop.types = []string{"shop.purge", "shop.cleanup"}
+			}
 			start(t, shop.build(t, db).Run)
 			time.Sleep(2 * period)
 			assert.Equal(t, 6, countJobs(t, db, "shop%"), "each service can be deployed")
@@ -124,7 +126,7 @@ func TestSchedule_SeparatesServicesThatShareAnOutbox(t *testing.T) {
 		}
 		require.NoError(t, scheduler("shop", "x").CreateTable(t.Context()))
 		// Each service also has a deploy in progress.
-		for _, v := range [][2]string{{"shop", "x"}, {"billing", "y"}, {"shop", "x2"}, {"invoices", "y"}} {
+		for _, v := range [][2]string{{"shop", "x"}, {"billing", "y"}, {"store", "x"}, {"invoices", "y"}} {
 			start(t, scheduler(v[0], v[1]).Run)
 			time.Sleep(time.Second)
 		}
@@ -145,11 +147,9 @@ func TestSchedule_PublishesEachInstantOnceInADeploy(t *testing.T) {
 	before := version{queues: []string{"a"}, types: []string{"x"}}
 	for name, after := range map[string]version{
 		"queue":                    {queues: []string{"b"}, types: []string{"x"}},
-		"type":                     {queues: []string{"a"}, types: []string{"y"}},
-		"both, with the old queue": {queues: []string{"b", "a"}, types: []string{"y"}},
+		"type, with the old type":  {queues: []string{"a"}, types: []string{"y", "x"}},
 		"both, with the old type":  {queues: []string{"b"}, types: []string{"y", "x"}},
 		"queue, without consumers": {queues: []string{"b"}, types: []string{"x"}, enqueueOnly: true},
-		"type, without a consumer": {queues: []string{"a"}, types: []string{"y"}, enqueueOnly: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -160,28 +160,6 @@ func TestSchedule_PublishesEachInstantOnceInADeploy(t *testing.T) {
 				time.Sleep(2 * period)
 				assert.Equal(t, 2, countJobs(t, db, "%"))
 			})
-		})
-	}
-}
-
-// An earlier release stores no claim, so only the reports of its workers show what it is.
-func TestSchedule_TellsAServiceOfAnEarlierReleaseFromADeploy(t *testing.T) {
-	for jobType, want := range map[string]int{"x": 3, "y": 5} {
-		synctest.Test(t, func(t *testing.T) {
-			url := sqltest.NewDatabase(t, sqltest.SQLite)
-			run := func(queue, jobType string) *sqlite.DB { // each process has its own pool, and so its own report
-				db, err := sqlite.Open(url, sqlite.Options{})
-				require.NoError(t, err)
-				t.Cleanup(func() { assert.NoError(t, db.Close()) })
-				start(t, version{queues: []string{queue}, types: []string{jobType}}.build(t, db).Run)
-				return db
-			}
-			db := run("a", "x")
-			time.Sleep(period + time.Second)
-			sqltest.Exec(t, db.Database(), "DELETE FROM schedules WHERE entry LIKE '_start _claim%'")
-			run("b", jobType)
-			time.Sleep(2 * period)
-			assert.Equal(t, want, countJobs(t, db, "%"), jobType)
 		})
 	}
 }

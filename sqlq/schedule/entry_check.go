@@ -19,7 +19,10 @@ import (
 const sampleTimeout = time.Second
 
 // sample is what a message of an entry shows about the service that runs it.
-type sample struct{ jobType, destination string }
+type sample struct {
+	jobType, destination string
+	formerNames          []string // of the job type
+}
 
 // checkRuns validates entries, and adds to samples by name. The caller must not hold mu.
 func (s *Scheduler) checkRuns(entries []Entry, samples *sync.Map) error {
@@ -50,7 +53,7 @@ func (e Entry) check(samples *sync.Map) error {
 			if err := e.checkUniqueFor(m.Unique, time.Now()); err != nil {
 				return err
 			}
-			samples.Store(e.Name, sample{m.Type, m.To})
+			samples.Store(e.Name, sample{m.Type, m.To, periodic.FormerNames(m.Type)})
 			return nil
 		})
 	}()

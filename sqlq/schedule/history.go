@@ -65,7 +65,7 @@ func (s *Scheduler) History(ctx context.Context, tables ...sqlq.Browser) (map[st
 		return nil, r.table.Explain("reading the table", err)
 	}
 	reader := historyReader{runner: r, rows: indexRows(rows), described: make(map[settle.Place]string)}
-	r.adoptSuffixes(r.entries, reader.rows)
+	r.adoptSuffixes(ctx, r.entries, reader.rows)
 	all, err := reader.read(ctx, tables)
 	return all, r.table.Explain("locating a queue table", err)
 }
@@ -99,8 +99,12 @@ func (h historyReader) read(ctx context.Context, tables []sqlq.Browser) (map[str
 	}
 	for _, id := range h.rows.ids {
 		name, _ := splitID(id)
-		if _, listed := all[name]; !listed && !strings.HasPrefix(id, startPrefix) {
-			all[name] = h.stored(name, known)
+		if !isEntryRow(id) {
+			continue
+		}
+		selector := h.rows.selector(name)
+		if _, listed := all[selector]; !listed {
+			all[selector] = h.stored(name, known)
 		}
 	}
 	return all, nil

@@ -29,39 +29,40 @@ func (s *Scheduler) Len() int {
 type storedEntry struct {
 	Status
 	id      string
+	stored  string // its name in the table; Name is its selector
 	last    stamp
 	handled time.Time // the latest instant that a scheduler has published or skipped, or zero
 }
 
-// storedEntries returns the rows of entries, sorted by id.
-func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err error) {
+// storedEntries returns the rows of entries, sorted by id, and the whole table.
+func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, index rowIndex, err error) {
 	now, rows, err := r.read(ctx)
 	if err != nil {
-		return nil, err
+		return nil, index, err
 	}
-	index := indexRows(rows)
-	r.adoptSuffixes(r.entries, index)
+	index = indexRows(rows)
+	r.adoptSuffixes(ctx, r.entries, index)
 	defined := make(map[string]*entryState)
 	for _, p := range r.entries {
 		defined[p.id] = p
 	}
 	var parser entryState
 	for _, id := range index.ids {
-		if strings.HasPrefix(id, startPrefix) {
+		if !isEntryRow(id) {
 			continue
 		}
 		p := defined[id]
 		if p == nil {
 			p = parser.stored(id)
 		}
-		e := storedEntry{Status: Status{Name: p.Name, Defined: defined[id] != nil}, id: id, last: rows[id]}
+		e := storedEntry{Status: Status{Name: index.selector(p.Name), Defined: defined[id] != nil}, id: id, stored: p.Name, last: rows[id]}
 		e.fill(p, index.of(p), now)
 		if last := e.last.orZero(); p.When == nil || includes(p.When, last) {
 			e.handled = last
 		}
 		all = append(all, e)
 	}
-	return all, nil
+	return all, index, nil
 }
 
 // Overdue returns the entries of the table that the list of problems reports as overdue. It leaves out the
@@ -71,7 +72,7 @@ func (s *Scheduler) Overdue(ctx context.Context) (late []symptom.LateEntry, err 
 	if err != nil {
 		return nil, err
 	}
-	all, err := r.storedEntries(ctx)
+	all, _, err := r.storedEntries(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +96,7 @@ func (s *Scheduler) Overdue(ctx context.Context) (late []symptom.LateEntry, err 
 
 // Forget deletes the overdue rows of an entry that was removed or renamed, so that it is no longer
 // reported. Its [History] and its pause go with its last row. If the entry is added again, it starts like a new
-// one, and does not make up for missed instants.
+// one: it is not paused, and does not make up for missed instants.
 //
 // Forget keeps rows that are on time, and those of s.Entries. It returns [ErrNoEntry] if it deletes
 // nothing. It needs the DELETE privilege, and is safe for concurrent use.
@@ -108,7 +109,11 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	if err := cmp.Or(r.table.Check(ctx)); err != nil {
 		return r.table.Explain("reading the table", err)
 	}
-	all, err := r.storedEntries(ctx)
+	all, rows, err := r.storedEntries(ctx)
+	if err != nil {
+		return err
+	}
+	stored, _, err := r.resolve(ctx, name, rows)
 	if err != nil {
 		return err
 	}
@@ -117,7 +122,7 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	var deleted, named int64
 	var pauseID string
 	for _, e := range all {
-		if !strings.EqualFold(e.Name, name) {
+		if !strings.EqualFold(e.stored, stored) {
 			continue
 		}
 		named++
@@ -137,9 +142,17 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	if deleted == 0 {
 		return fmt.Errorf("%w: table %q has no retired entry %q; check the name, remove the entry from every scheduler, and wait until it is overdue", ErrNoEntry, r.Table, name)
 	}
-	err = r.deleteUnder(ctx, targetRows(name)) // a scheduler that still has the entry inserts its row again
-	if err == nil && deleted == named {        // otherwise the entry continues with other times
-		for _, prefix := range []string{runRows(name), seedRow(name), onceRow(name), lastRow(name), passedRow(name), claimsOfStored(name), pauseID} {
+	err = r.deleteUnder(ctx, targetRows(stored)) // a scheduler that still has the entry inserts its row again
+	if err == nil && deleted == named {          // otherwise the entry continues with other times
+		given, suffix := splitSuffix(strings.ToLower(stored))
+		prefixes := []string{runRows(stored), seedRow(stored), onceRow(stored), lastRow(stored), passedRow(stored), claimsOfSuffix(given, suffix), pauseID}
+		for id := range rows.under(escape(given)) { // the bridges from the name, and that of its own service
+			left, to, isBridge := strings.Cut(id, separator+bridgeMark)
+			if leftName, _ := splitSuffix(left); isBridge && (left == escape(stored) || leftName == escape(given) && to == suffix) {
+				prefixes = append(prefixes, id)
+			}
+		}
+		for _, prefix := range prefixes {
 			err = errors.Join(err, r.deleteUnder(ctx, prefix))
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -45,8 +44,11 @@ func (s stamp) pauses() bool { return s != "" && s != notPaused }
 
 // Pause stops the named entry from publishing in every process, until [Scheduler.Resume]. The pause is stored
 // in the table, and survives restarts and changes of the entry's times. A paused entry advances without
-// publishing, and skips RunOnStart. Enqueued jobs stay, and [Scheduler.RunNow] still works. Releases without
-// Pause ignore it, and go on publishing.
+// publishing, and skips RunOnStart. Instants that were missed before the pause are dropped too. Enqueued jobs
+// stay, and [Scheduler.RunNow] still works.
+//
+// The name of one of s.Entries means that entry. Any other name that several services have is an
+// [ErrAmbiguousName]; pass a [Status].Selector instead. The same holds for Resume, Forget and StatusOf.
 //
 // Pause waits for a run that is being published. It does nothing more if the entry is already paused. It
 // returns [ErrNoEntry] unless the name is in s.Entries or in the table. The scheduler need not be running.
@@ -66,7 +68,8 @@ func (s *Scheduler) Pause(ctx context.Context, name string) error {
 }
 
 // Resume ends the pause of the named entry, which continues with its next instant. No earlier instant is
-// published, whatever Entry.Missed says, and neither is a skipped run at start.
+// published, whatever Entry.Missed says, and neither is a skipped run at start. [Status].DroppedSince shows when that
+// period begins.
 //
 // Resume does nothing if the entry is not paused. It returns [ErrNoEntry] unless the name is in s.Entries or
 // in the table. The scheduler need not be running. Resume is safe for concurrent use.
@@ -101,10 +104,7 @@ func (r *runner) awaitRuns(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if found.defined != nil {
-		name = found.defined.Name
-	}
-	for _, id := range append(found.entryIDs, startID(&Entry{Name: name})) {
+	for _, id := range append(found.entryIDs, startID(&Entry{Name: found.name})) {
 		if err := r.apply(ctx, change{id: id}); err != nil && !isOvertaken(err) { // only the lock matters
 			return err
 		}
@@ -169,13 +169,14 @@ func (r *runner) skipDue(ctx context.Context, found namedRows) (changes []change
 type namedRows struct {
 	all      map[string]stamp // the whole table
 	now      time.Time
+	name     string      // as the table has it
 	defined  *entryState // nil if the name is known only from the table
 	entryIDs []string    // the name's own rows, in the order in which schedulers lock them
 	pauseID  string
 	pause    stamp // empty if there is no pause row
 }
 
-// findNamed reads the rows of a name from the primary, or returns [ErrNoEntry].
+// findNamed reads the rows of a name from the primary, or returns [ErrNoEntry] or [ErrAmbiguousName].
 func (r *runner) findNamed(ctx context.Context, name string) (found namedRows, err error) {
 	// SQLite reads an unknown quoted column as a string, so reading another table would not fail.
 	if err := cmp.Or(r.table.Check(ctx)); err != nil {
@@ -187,15 +188,16 @@ func (r *runner) findNamed(ctx context.Context, name string) (found namedRows, e
 	if found.now, err = r.clock(ctx); err != nil {
 		return found, r.table.Explain("reading the clock", err)
 	}
-	found.pauseID = pauseRow(escape(name + separator))
-	if i := slices.IndexFunc(r.entries, func(p *entryState) bool { return escape(p.givenName()) == escape(name) }); i >= 0 {
-		found.defined = r.entries[i]
-		r.adoptSuffixes(r.entries[i:i+1], indexRows(found.all))
+	if found.name, found.defined, err = r.resolve(ctx, name, indexRows(found.all)); err != nil {
+		return found, err
+	}
+	found.pauseID = pauseRow(escape(found.name + separator))
+	if found.defined != nil {
 		found.pauseID = pauseRow(found.defined.id)
 	}
 	found.pause = found.all[found.pauseID]
 	for _, id := range slices.Sorted(maps.Keys(found.all)) {
-		if !strings.HasPrefix(id, startPrefix) && pauseRow(id) == found.pauseID {
+		if isEntryRow(id) && pauseRow(id) == found.pauseID {
 			found.entryIDs = append(found.entryIDs, id)
 		}
 	}

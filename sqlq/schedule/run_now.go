@@ -65,7 +65,7 @@ func (s *Scheduler) runNow(ctx context.Context, name string, last *time.Time) er
 	if err != nil && r.mayPass(err) { // publishing needs neither this table nor a privilege on it
 		return r.table.Explain("reading the table", err)
 	}
-	r.adoptSuffixes(r.entries[i:i+1], indexRows(rows))
+	r.adoptSuffixes(ctx, r.entries[i:i+1], indexRows(rows))
 	var changes []change
 	if last != nil {
 		c, err := r.onceChange(ctx, entry.Name, *last, now)

@@ -51,18 +51,19 @@ type runner struct {
 	starts     gather.Group[Target, *groupedStart]
 	readiness
 
-	rivalCheck, insertCheck, seedCheck, recordCheck, lastRunCheck, claimCheck outage.Check
+	targetCheck, insertCheck, seedCheck, recordCheck, lastRunCheck, claimCheck outage.Check
 
 	warnedOfIDs, warnedOfHeaders sync.Once
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed, ranOnStart, attempt, withoutIDs, target and the errorThrottle. Name, id, suffix and startedAt are
-// final once it has been polled.
+// parsed, ranOnStart, attempt, withoutIDs, target and the errorThrottle. Name, id, suffix, bridge and startedAt
+// are final once it has been polled.
 type entryState struct {
 	Entry
 	id     string          // the key of its row
 	suffix string          // the end of Name that separates it from another service's entry; usually empty
+	bridge string          // the id of its bridge row; usually empty
 	failed int             // consecutive failed polls
 	parsed map[string]When // the parsed spellings of its siblings
 	errorThrottle
@@ -77,8 +78,7 @@ type entryState struct {
 	skips      throttle.Keyed // its instants that were skipped as duplicates
 	withoutIDs bool           // its table accepts only publishes that read no row ids
 
-	target string                           // describes To; empty until it is known
-	rivals atomic.Pointer[map[string]rival] // the other targets of its name; may be nil
+	target string // describes To; empty until it is known
 }
 
 // errorThrottle limits the log lines for an error that keeps recurring.
@@ -120,8 +120,6 @@ func (r *runner) run(ctx context.Context) error {
 	started := false
 	var readOutage outage.Memory
 	var configErrors errorThrottle
-	problems := symptom.NewReporter(ctx)
-	defer problems.Set()
 	for try := 1; ; try++ {
 		var wait time.Duration
 		var err error
@@ -134,7 +132,6 @@ func (r *runner) run(ctx context.Context) error {
 			return nil
 		}
 		r.reportHealth(ctx, err)
-		problems.Set(r.sharedNames()...)
 		var config *settle.ConfigError
 		switch {
 		case err == nil:
@@ -304,7 +301,7 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 	p.failed = 0
 	p.lastErr = nil
 	p.failure.Store(nil)
-	r.rivalCheck.Record(ctx, r.Logger, sharedNameTask, r.watchRivals(ctx, p, known, now, next))
+	r.targetCheck.Record(ctx, r.Logger, targetTask, r.recordTarget(ctx, p, known, now))
 	if next.IsZero() {
 		return maxPollInterval
 	}

@@ -99,8 +99,8 @@ type Scheduler struct {
 	DB      DB
 	Entries []Entry
 	// Table stores the last instant of each entry. The default is "schedules". Entries with the same
-	// Name share their instants, unless their processes have no queue and no job type of the entry in
-	// common. If services still share a name with different targets, [settle.Runtime.Symptoms] reports that.
+	// Name share their instants if either process enqueues or handles the other's job type, also under a
+	// former name. Entries whose messages have no type share by Name.
 	Table string
 	// TableSchema is the table's schema or database. If it is empty, the connection's default
 	// applies.

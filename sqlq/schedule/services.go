@@ -5,16 +5,14 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -23,9 +21,11 @@ import (
 
 // This file gives each service its own rows for an entry name that several services use in one table.
 //
-// Two versions in a deploy have something in common: the entry's target or job type, or a queue that they
-// consume. Two services have none of that. A claim row stores those traits for a name, together with the
-// suffix under which its service stores the name. The first service has no suffix, like earlier releases.
+// Processes share an entry if either enqueues or handles the other's job type. Entries without a job type share
+// by name. A claim row stores the suffix under which one job type has a name. The first service has no suffix.
+//
+// Release 4aa82902 also shared an entry among the processes with a queue in common. Its claims are "by target", and
+// may give one suffix to several services. The first of those to claim the suffix by type keeps it.
 
 const (
 	// claimPrefix begins the id of a claim row. Earlier releases treat the row as a start row.
@@ -33,18 +33,22 @@ const (
 	// claimsVersion is the row that each insert of claims advances, so that two services cannot both be first.
 	claimsVersion = startPrefix + `\claims`
 
-	suffixMark  = "@" // alone, it stands for no suffix in a claim row
+	suffixMark  = "@" // alone, it stands for no suffix in a claim row and in a selector
 	traitLength = 10
-	// maxShared is the most traits of a process in one claim. They are those that sort first, which rarely change.
-	maxShared = 12
+	// byType takes the place of the target in a claim by type.
+	byType = "type"
+	// maxTypeName is how much of a job type's name its claim has.
+	maxTypeName = 120
 )
 
 var claimTask = outage.Task{Name: "claiming the names of schedules", Effect: "services that use the same name take each other's runs", Once: true}
 
 // claim is what one process has stored about an entry name.
 type claim struct {
-	suffix string
-	traits []string // the entry's target is the first
+	suffix   string
+	target   string // a trait, or byType
+	jobType  string // a trait
+	typeName string // for messages; empty in a claim by target
 }
 
 func claimRows(name string) string { return claimPrefix + digest(escape(name)) + " " }
@@ -56,41 +60,44 @@ func claimsOfSuffix(name, suffix string) string {
 
 func (x rowIndex) claims(name string) (all []claim) {
 	for _, id := range slices.Sorted(maps.Keys(x.under(claimRows(name)))) {
-		if fields := strings.Fields(strings.TrimPrefix(id, claimRows(name))); len(fields) > 1 {
-			all = append(all, claim{strings.TrimSuffix(fields[0], suffixMark), fields[1:]})
+		fields := strings.Fields(strings.TrimPrefix(id, claimRows(name)))
+		if len(fields) < 3 {
+			continue
 		}
+		c := claim{suffix: strings.TrimSuffix(fields[0], suffixMark), target: fields[1], jobType: fields[2]}
+		if c.target == byType && len(fields) > 3 {
+			c.typeName = fields[3]
+			if plain, err := url.QueryUnescape(c.typeName); err == nil { // it may be cut inside an escape
+				c.typeName = plain
+			}
+		}
+		all = append(all, c)
 	}
 	return all
 }
 
-// claimsOfStored is like claimsOfSuffix for a name as the table has it.
-func claimsOfStored(name string) string {
-	if at := len(name) - traitLength - len(suffixMark); at > 0 && strings.HasPrefix(name[at:], suffixMark) {
-		return claimsOfSuffix(name[:at], name[at:])
+// firstClaim returns the first claim that meets the earliest possible of the conditions, or nil.
+func firstClaim(claims []claim, conditions ...func(claim) bool) *claim {
+	for _, condition := range conditions {
+		if i := slices.IndexFunc(claims, condition); i >= 0 {
+			return &claims[i]
+		}
 	}
-	return claimsOfSuffix(name, "")
+	return nil
 }
-
-func queueTrait(name string) string { return digest("queue " + name)[:traitLength] }
 
 func typeTrait(name string) string { return digest("type " + name)[:traitLength] }
 
-// targetTrait identifies an entry's queue. Several services can share an outbox, and custom targets cannot be
-// compared, so for both it includes the destination of the messages.
+// targetTrait identifies an entry's queue in a claim by target.
 func (r *runner) targetTrait(p *entryState) string {
 	var name string
 	if located, ok := p.To.(interface{ Place() settle.Place }); ok {
 		name = located.Place().ControlName()
 	}
-	if to := r.sampleOf(p).destination; to != "" && !isQueueTable(p.To) {
-		name += " to " + to
+	if _, onTable := p.To.(sqlq.Queue); !onTable && r.sampleOf(p).destination != "" {
+		name += " to " + r.sampleOf(p).destination
 	}
-	return queueTrait(name)
-}
-
-func isQueueTable(to Target) bool {
-	_, ok := to.(sqlq.Queue)
-	return ok
+	return digest("queue " + name)[:traitLength]
 }
 
 // givenName returns the entry's name without the suffix of its service.
@@ -105,31 +112,67 @@ func (e Entry) under(suffix string) (Entry, string) {
 	return e, suffix
 }
 
-// adoptSuffixes gives each entry the suffix of the service that has claimed its name and target. The entries
-// must not have been polled yet. An entry keeps a suffix that it has.
-func (r *runner) adoptSuffixes(entries []*entryState, rows rowIndex) {
-	for _, p := range entries {
-		claims := rows.claims(p.Name)
-		if p.suffix != "" || !slices.ContainsFunc(claims, func(c claim) bool { return c.suffix != "" }) {
-			continue
-		}
-		if !r.polling && !isQueueTable(p.To) {
-			_ = p.check(r.samples) // for its destination; Run reports an invalid entry
-		}
-		target := r.targetTrait(p)
-		if i := slices.IndexFunc(claims, func(c claim) bool { return c.traits[0] == target }); i >= 0 {
-			p.Entry, p.suffix = p.under(claims[i].suffix)
-			p.id = idOf(&p.Entry)
+// suffixOf returns the suffix that a typed entry has, or gets with its first claim. In the second case, former is the
+// claim by target under which release 4aa82902 has run the entry, or nil.
+func (r *runner) suffixOf(p *entryState, claims []claim, types *knownTypes) (suffix string, former *claim) {
+	own := typeTrait(r.sampleOf(p).jobType)
+	typed := slices.DeleteFunc(slices.Clone(claims), func(c claim) bool { return c.target != byType })
+	targeted := slices.DeleteFunc(slices.Clone(claims), func(c claim) bool { return c.target == byType })
+	sameType := func(c claim) bool { return c.jobType == own }
+	if c := firstClaim(typed, sameType); c != nil {
+		return c.suffix, nil
+	}
+	related := func(c claim) bool { return sameType(c) || types.relates(own, c.jobType) }
+	target := r.targetTrait(p)
+	former = firstClaim(targeted, func(c claim) bool { return sameType(c) && c.target == target }, sameType, related)
+
+	// The entry stays in its rows unless another service has claimed them by type. Other claims by target prove
+	// nothing, because a job type that was replaced long ago has left one too.
+	if former != nil {
+		owners := slices.DeleteFunc(slices.Clone(typed), func(c claim) bool { return c.suffix != former.suffix })
+		if len(owners) == 0 || slices.ContainsFunc(owners, related) {
+			return former.suffix, former
 		}
 	}
+	if c := firstClaim(typed, related); c != nil {
+		return c.suffix, former
+	}
+	if slices.ContainsFunc(claims, func(c claim) bool { return c.suffix == "" }) {
+		return suffixMark + own, former
+	}
+	return "", former
 }
 
-// claimant is a process that claims the names of some entries.
-type claimant struct {
-	*runner
-	known   map[string]bool // the traits of its queues and of all its job types
-	shared  []string        // the traits that each of its claims has
-	workers func() []control.Worker
+// adoptSuffixes gives each entry the suffix of its service. The entries must not have been polled yet. An entry
+// keeps a suffix that it has.
+func (r *runner) adoptSuffixes(ctx context.Context, entries []*entryState, rows rowIndex) {
+	entries = slices.DeleteFunc(slices.Clone(entries), func(p *entryState) bool { return p.suffix != "" || len(rows.claims(p.Name)) == 0 })
+	if !r.polling {
+		for _, p := range entries {
+			_ = p.check(r.samples) // for its job type; Run reports an invalid entry
+		}
+	}
+	types := r.knownTypes(ctx, rows)
+	for _, p := range entries {
+		claims := rows.claims(p.Name)
+		var suffix string
+		if _, sampled := r.samples.Load(p.Name); !sampled {
+			// Its Message has failed or hangs. Without a suffix, it could later take the runs of another service.
+			target := r.targetTrait(p)
+			if c := firstClaim(claims, func(c claim) bool { return c.target == target }); c != nil {
+				suffix = c.suffix
+			}
+		} else if r.sampleOf(p).jobType != "" {
+			suffix, _ = r.suffixOf(p, claims, types)
+		}
+		p.Entry, p.suffix = p.under(suffix)
+		p.id = idOf(&p.Entry)
+		for _, c := range claims {
+			if id := bridgeRow(p.givenName()+c.suffix, p.suffix); rows.all[id] != "" {
+				p.bridge = id
+			}
+		}
+	}
 }
 
 // claimNames claims the names of the entries that have not been polled yet, and returns the rows after that.
@@ -138,13 +181,13 @@ func (r *runner) claimNames(ctx context.Context, entries []*entryState, rows row
 	if len(fresh) == 0 {
 		return rows, nil
 	}
-	c := r.newClaimant(ctx, fresh)
 	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, callTimeout)
 	defer end()
 	for again := true; again; {
-		var added [][]any
+		types := r.knownTypes(ctx, rows)
+		added := types.missingRows(now)
 		for _, p := range fresh {
-			added = append(added, c.rowsFor(ctx, p, rows, now)...)
+			added = append(added, r.claimingRows(p, rows, types, now)...)
 		}
 		if len(added) == 0 {
 			break
@@ -163,7 +206,7 @@ func (r *runner) claimNames(ctx context.Context, entries []*entryState, rows row
 		}
 		rows = indexRows(all)
 	}
-	r.adoptSuffixes(fresh, rows)
+	r.adoptSuffixes(ctx, fresh, rows)
 	for _, p := range fresh {
 		p.startedAt = now
 		if p.suffix != "" {
@@ -173,113 +216,61 @@ func (r *runner) claimNames(ctx context.Context, entries []*entryState, rows row
 	return rows, nil
 }
 
-func (r *runner) newClaimant(ctx context.Context, entries []*entryState) *claimant {
-	c := &claimant{runner: r, known: make(map[string]bool)}
-	rt, ok := symptom.Runtime(ctx).(*settle.Runtime)
-	if !ok {
-		rt = new(settle.Runtime)
-	}
-	c.workers = sync.OnceValue(func() []control.Worker {
-		var fleet control.Fleet
-		if ctl, ok := rt.Control.(*control.Control); ok {
-			call, cancel := context.WithTimeout(ctx, r.lockTimeout)
-			defer cancel()
-			fleet, _ = ctl.Fleet(call, control.FleetOptions{}) // without reports, nothing shows another service
-		}
-		return fleet.Workers
-	})
-	var entryTypes []string
-	for _, p := range entries {
-		if jobType := r.sampleOf(p).jobType; jobType != "" {
-			entryTypes = append(entryTypes, typeTrait(jobType))
-		}
-	}
-	for _, sub := range rt.Subscriptions() {
-		c.shared = append(c.shared, queueTrait(control.NameOf(sub.Source())))
-		_, types := sub.AttemptLimits()
-		for name := range types {
-			c.known[typeTrait(name)] = true
-		}
-	}
-	for _, trait := range slices.Concat(c.shared, entryTypes) {
-		c.known[trait] = true
-	}
-	if c.shared == nil { // a process that only enqueues is known by its other entries
-		c.shared = entryTypes
-	}
-	c.shared = slices.Compact(slices.Sorted(slices.Values(c.shared)))
-	c.shared = c.shared[:min(len(c.shared), maxShared)]
-	return c
-}
-
-// rowsFor returns the rows that claim an entry's name, or none if they exist. An entry without a job type claims
-// nothing, because a version with another queue looks the same.
-func (c *claimant) rowsFor(ctx context.Context, p *entryState, rows rowIndex, now time.Time) [][]any {
-	jobType := c.sampleOf(p).jobType
+// claimingRows returns the missing rows that claim an entry's name. An entry without a job type claims nothing.
+func (r *runner) claimingRows(p *entryState, rows rowIndex, types *knownTypes, now time.Time) (added [][]any) {
+	jobType := r.sampleOf(p).jobType
 	if jobType == "" {
 		return nil
 	}
-	traits := slices.Concat([]string{c.targetTrait(p), typeTrait(jobType)}, c.shared)
+	add := func(id string, at stamp) {
+		if at != "" && rows.all[id] == "" && len(id) <= maxName {
+			added = append(added, []any{id, string(at)})
+		}
+	}
+	present := stamp(formatTime(now))
 	claims := rows.claims(p.Name)
-	related := func(other claim) bool {
-		return slices.ContainsFunc(other.traits, func(trait string) bool { return trait == traits[0] || c.known[trait] })
-	}
-	own := slices.IndexFunc(claims, func(other claim) bool { return other.traits[0] == traits[0] })
-	if own < 0 {
-		own = slices.IndexFunc(claims, related)
-	}
-	var suffix string
-	var added [][]any
-	switch {
-	case own >= 0:
-		suffix = claims[own].suffix
-	case slices.ContainsFunc(claims, func(other claim) bool { return other.suffix == "" }) || c.usedByEarlierRelease(ctx, p, rows, related):
-		var separate Entry
-		separate, suffix = p.under(suffixMark + traits[0])
-		// It continues from the name's rows, in case it replaces all of the first service.
-		for from, to := range map[string]string{p.id: idOf(&separate), pauseRow(p.id): pauseRow(idOf(&separate))} {
-			if rows.all[from] != "" && rows.all[to] == "" {
-				added = append(added, []any{to, string(rows.all[from])})
-			}
-		}
-		if rows.all[passedRow(separate.Name)] == "" && rows.all[lastRow(separate.Name)] == "" {
-			added = append(added, markRows(separate.Name, now)...)
+	suffix, former := r.suffixOf(p, claims, types)
+	own, suffix := p.under(suffix)
+	previous, previousSuffix := p.under(cmp.Or(former, &claim{}).suffix)
+
+	// A new service continues from the rows and the pause that it has shared so far, or that it may replace.
+	if suffix != previousSuffix && !slices.ContainsFunc(claims, func(c claim) bool { return c.suffix == suffix }) {
+		add(idOf(&own), rows.all[idOf(&previous)])
+		add(pauseRow(idOf(&own)), rows.all[pauseRow(idOf(&previous))])
+		if rows.all[passedRow(own.Name)] == "" && rows.all[lastRow(own.Name)] == "" {
+			added = append(added, markRows(own.Name, now)...)
 		}
 	}
-	id := claimsOfSuffix(p.Name, suffix) + strings.Join(traits, " ")
-	if rows.all[id] != "" {
-		return nil
+	if suffix != previousSuffix && former != nil {
+		add(bridgeRow(previous.Name, suffix), cmp.Or(rows.all[idOf(&previous)], present))
 	}
-	return append(added, []any{id, formatTime(now)})
+	prefix := claimsOfSuffix(p.Name, suffix)
+	typeName := url.QueryEscape(jobType)
+	add(prefix+byType+" "+typeTrait(jobType)+" "+typeName[:min(len(typeName), maxTypeName)], present)
+
+	// After a rollback, release 4aa82902 takes the suffix of the first claim with its target. A second such claim
+	// could therefore lead the processes of another service astray.
+	if target := r.targetTrait(p); !slices.ContainsFunc(claims, func(c claim) bool { return c.target == target }) {
+		add(prefix+target+" "+typeTrait(jobType), present)
+	}
+	return added
 }
 
-// usedByEarlierRelease reports whether another service runs the entry's name without claiming it. Its target row
-// names its queue, and the reports of its workers have its traits.
-func (c *claimant) usedByEarlierRelease(ctx context.Context, p *entryState, rows rowIndex, related func(claim) bool) (used bool) {
-	targets := slices.Collect(maps.Keys(rows.under(targetRows(p.Name))))
-	if len(targets) == 0 || c.findTarget(ctx, p) != nil || slices.Contains(targets, targetRows(p.Name)+p.target) {
-		return false
-	}
-	for _, w := range c.workers() {
-		var other claim
-		var consumesTarget bool
-		for _, q := range w.Queues {
-			other.traits = append(other.traits, queueTrait(q.Name))
-			for _, name := range q.Types {
-				other.traits = append(other.traits, typeTrait(name))
-			}
-			_, queue, _ := strings.Cut(q.Name, ":") // follows the schema
-			isTarget := func(id string) bool { return strings.HasSuffix(id, "."+escape(cmp.Or(queue, q.Name))) }
-			consumesTarget = consumesTarget || len(q.Types) > 0 && slices.ContainsFunc(targets, isTarget)
-		}
-		if consumesTarget && w.State == control.WorkerLive && slices.Contains(w.Services, c.table.Source) {
-			if related(other) {
-				return false
-			}
-			used = true
-		}
-	}
-	return used
+// bridgeMark begins the spelling in the id of a bridge row. No result of escape begins like that.
+//
+// A service that leaves the rows of a claim by target may still have processes of release 4aa82902, which go on
+// using those rows. Its bridge row keeps the two from publishing one instant twice. Both take that row for a sibling
+// with the same times, so they advance it and skip what it has passed. Every other service ignores it.
+const bridgeMark = `\shared with `
+
+// bridgeRow returns the id of the row between the stored name that a service has left, and the service's suffix.
+func bridgeRow(left, suffix string) string {
+	return escape(left+separator) + bridgeMark + cmp.Or(suffix, suffixMark)
+}
+
+// isEntryRow reports whether id is the row of an entry, and not a bridge or other bookkeeping.
+func isEntryRow(id string) bool {
+	return !strings.HasPrefix(id, startPrefix) && !strings.Contains(id, separator+bridgeMark)
 }
 
 // insertClaims inserts rows, or returns an [*overtakenError] if the claims have changed since that version.

@@ -11,6 +11,9 @@ import (
 type Status struct {
 	// Name and When describe the entry. The table stores both in lower case.
 	Name, When string
+	// Selector is empty unless several services have the entry's name. It then means this entry in every process, as
+	// "cleanup@" or "cleanup@1a2b3c4d5e" does. For an entry that is known only from the table, Name is the same.
+	Selector string
 	// Last is the instant of the last job that was enqueued, or zero. For [Scheduler.RunNow] and RunOnStart, it is
 	// the time of the call or the start. Skipped instants and those in a pause do not count.
 	Last time.Time
@@ -24,6 +27,9 @@ type Status struct {
 	Defined bool
 	// Paused reports that the entry advances without publishing; see [Scheduler.Pause].
 	Paused bool
+	// DroppedSince is zero unless the entry is paused. No instant from then until the resume is published. It is the
+	// start of the pause, or Next if that is earlier because no scheduler has handled it.
+	DroppedSince time.Time
 	// LastRunOnce is when [Scheduler.RunOnce] last published a run of a defined entry, or zero.
 	LastRunOnce time.Time
 	// Skipped counts the instants that have passed without a job since Last, including those in a pause, up to 1,000.
@@ -67,7 +73,7 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 		return nil, r.table.Explain("reading the table", err)
 	}
 	index := indexRows(rows)
-	r.adoptSuffixes(r.entries, index)
+	r.adoptSuffixes(ctx, r.entries, index)
 	entries := r.entries
 	s.mu.Lock()
 	changed := s.changed
@@ -75,24 +81,56 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	if len(entries) == 0 && !changed {
 		var parser entryState
 		for _, id := range index.ids {
-			if !strings.HasPrefix(id, startPrefix) {
+			if isEntryRow(id) {
 				entries = append(entries, parser.stored(id))
 			}
 		}
 	}
-	var all []Status
+	return r.statuses(ctx, entries, index, now), nil
+}
+
+// StatusOf returns the status of the entry that [Scheduler.Pause] would pause, or that method's error for the name.
+// An entry that is known only from the table has one Status for each of its rows, if its times have changed.
+func (s *Scheduler) StatusOf(ctx context.Context, name string) ([]Status, error) {
+	r, err := s.settings()
+	if err != nil {
+		return nil, err
+	}
+	found, err := r.findNamed(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	entries := []*entryState{found.defined}
+	if found.defined == nil {
+		entries = nil
+		var parser entryState
+		for _, id := range found.entryIDs {
+			entries = append(entries, parser.stored(id))
+		}
+	}
+	return r.statuses(ctx, entries, indexRows(found.all), found.now), nil
+}
+
+// statuses returns the status of each entry.
+func (r *runner) statuses(ctx context.Context, entries []*entryState, index rowIndex, now time.Time) (all []Status) {
 	for _, p := range entries {
 		_, spelling := splitID(p.id)
 		st := Status{Name: p.givenName(), When: unescape(spelling), Defined: p.To != nil}
-		if st.Defined {
+		selector := index.selector(p.Name)
+		if given, _ := splitSuffix(p.Name); selector != given {
+			st.Selector = strings.ToLower(selector)
+		}
+		if !st.Defined {
+			st.Name = selector
+		} else {
 			st.When = p.When.String()
 			st.Next = p.When.Next(now)
-			st.LastRunOnce = rows[onceRow(p.Name)].happened()
+			st.LastRunOnce = index.all[onceRow(p.Name)].happened()
 		}
 		all = append(all, p.status(st, index.of(p), now))
 	}
 	r.addJobs(ctx, entries, all, index)
-	return all, nil
+	return all
 }
 
 // status completes st from the entry's rows.
@@ -101,6 +139,16 @@ func (p *entryState) status(st Status, rows map[string]stamp, now time.Time) Sta
 	st.Last = p.lastRun(rows, now)
 	if _, begun := rows[p.id]; begun {
 		st.fill(p, rows, now)
+	}
+	if st.Paused {
+		st.DroppedSince = rows[pauseRow(p.id)].orZero()
+		unhandled := st.Next
+		if p.When == nil { // any instant after the row's time may be due
+			unhandled = rows[p.id].orZero()
+		}
+		if !unhandled.IsZero() && (st.DroppedSince.IsZero() || unhandled.Before(st.DroppedSince)) {
+			st.DroppedSince = unhandled
+		}
 	}
 	if p.When == nil || st.Last.IsZero() {
 		return st
