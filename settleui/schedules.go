@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/triage/stored"
@@ -34,6 +36,9 @@ type scheduleIdentity struct {
 	scheduler, name string
 }
 
+// storedName returns the name under which a scheduler without entries lists an entry.
+func storedName(e schedule.Status) string { return strings.ToLower(cmp.Or(e.Selector, e.Name)) }
+
 // schedulerKey identifies a scheduler in the same way on every replica.
 func schedulerKey(s *schedule.Scheduler) string { return s.TableSchema + "." + s.Name() }
 
@@ -52,8 +57,8 @@ func (h *handler) schedules(ctx context.Context, tables []sqlq.Browser) (rows []
 			errs = append(errs, err)
 		}
 		for _, row := range found {
-			identity := scheduleIdentity{row.db, row.Scheduler, strings.ToLower(row.Name)}
-			row.history = histories[identity.name]
+			identity := scheduleIdentity{row.db, row.Scheduler, storedName(row.Status)}
+			row.history = histories[strings.ToLower(row.Name)]
 			switch i, listed := positions[identity]; {
 			case !listed, row.Defined && rows[i].Defined:
 				positions[identity] = len(rows)
@@ -82,7 +87,7 @@ func scheduleRows(ctx context.Context, s *schedule.Scheduler) (rows []scheduleRo
 	}
 	listed := make(map[string]bool)
 	for _, e := range entries {
-		name := strings.ToLower(e.Name)
+		name := storedName(e)
 		listed[name] = true
 		// A custom When may contain the separator of a row's id, which then yields a longer name.
 		begun := started[name] || slices.ContainsFunc(stored, func(row schedule.Status) bool { return strings.HasPrefix(row.Name, name+": ") })
@@ -167,16 +172,63 @@ var entryChanges = map[string]entryChange{
 func (h *handler) changeEntry(w http.ResponseWriter, r *http.Request, change entryChange) {
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	name := r.PostFormValue("entry")
+	name := cmp.Or(r.PostFormValue("selector"), r.PostFormValue("entry"))
+	var before []schedule.Status
 	err := fmt.Errorf("%w: this process does not show the table of the schedule %q", schedule.ErrNoEntry, cut(name, excerptSize))
 	for _, s := range h.options.Schedulers {
-		if errors.Is(err, schedule.ErrNoEntry) && schedulerKey(s) == r.PostFormValue("scheduler") {
+		if !errors.Is(err, schedule.ErrNoEntry) || schedulerKey(s) != r.PostFormValue("scheduler") {
+			continue
+		}
+		if before, err = s.StatusOf(ctx, name); err == nil {
 			err = h.logChange(ctx, change.apply(s, ctx, name), change.logged, "scheduler", s.Name(), "entry", cut(name, excerptSize))
 		}
+	}
+	if errors.Is(err, schedule.ErrAmbiguousName) {
+		err = inputError{err}
 	}
 	if err != nil {
 		h.fail(w, r, err)
 		return
 	}
-	redirect(w, readScheduleQuery(r).String())
+	redirect(w, readScheduleQuery(r).String()+entryResult(r.PostFormValue("do"), before))
+}
+
+// entryResult returns the parameters for [entryReport], from the rows that an entry had before a change.
+func entryResult(do string, before []schedule.Status) string {
+	if len(before) == 0 {
+		return ""
+	}
+	e := slices.MaxFunc(before, func(a, b schedule.Status) int { return a.Next.Compare(b.Next) }) // the row of its present times
+	var result url.Values
+	switch {
+	case do == "resume" && e.Paused:
+		result = url.Values{"resumed": {storedName(e)}, "from": {e.DroppedSince.UTC().Format(time.RFC3339)}, "to": {time.Now().UTC().Format(time.RFC3339)}}
+	case do == "forget" && e.Paused:
+		result = url.Values{"forgot": {storedName(e)}, "paused": {"1"}}
+	case do == "forget":
+		result = url.Values{"forgot": {storedName(e)}}
+	default:
+		return ""
+	}
+	return "&" + result.Encode()
+}
+
+// entryReport describes what the last change has dropped. It is empty unless that fits the listed entries, because
+// anyone can write a link, and the entry may have changed again.
+func entryReport(q url.Values, rows []scheduleRow) string {
+	name := cmp.Or(q.Get("resumed"), q.Get("forgot"))
+	i := slices.IndexFunc(rows, func(row scheduleRow) bool { return storedName(row.Status) == name })
+	if q.Get("forgot") != "" && i < 0 {
+		text := fmt.Sprintf("The schedule “%s” was forgotten, with its missed runs and its history.", cut(name, excerptSize))
+		if q.Has("paused") {
+			text += " Its pause was removed too, so it runs if it is added again."
+		}
+		return text
+	}
+	from, badFrom := time.Parse(time.RFC3339, q.Get("from"))
+	to, badTo := time.Parse(time.RFC3339, q.Get("to"))
+	if i < 0 || rows[i].Paused || badFrom != nil || badTo != nil {
+		return ""
+	}
+	return fmt.Sprintf("The schedule “%s” was resumed. Its runs from %s to %s were dropped.", rows[i].Name, stamp(from), stamp(to))
 }

@@ -151,6 +151,7 @@ type schedulesPage struct {
 	Errs   []error
 	CanRun bool
 	Ran    string // the entry that was just run
+	Report string // what the last change has dropped
 
 	Entries        []*listedSchedule
 	From, To       int // the positions of the first and the last of Entries, from 1
@@ -172,6 +173,7 @@ func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at addre
 		h.showStored(w, r, at)
 		return
 	}
+	view.Report = entryReport(r.URL.Query(), rows)
 	var listed []*listedSchedule
 	text := strings.ToLower(view.At.Text)
 	for _, row := range rows {

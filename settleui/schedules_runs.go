@@ -258,8 +258,8 @@ func (x *scheduleQueues) homeOf(jobs sqlq.Browser, j *sqlq.Job) string {
 	return j.Group
 }
 
-// serviceSuffix is what a schedule table adds to the name of an entry that two services have. Its jobs lack it.
-var serviceSuffix = regexp.MustCompile(`@[0-9a-f]{10}$`)
+// serviceSuffix is what a selector adds to the name of an entry that two services have. Its jobs lack it.
+var serviceSuffix = regexp.MustCompile(`@([0-9a-f]{10})?$`)
 
 // link sets the addresses of an entry's queue and jobs, where the UI has pages for them.
 func (x *scheduleQueues) link(s *listedSchedule) {
@@ -292,7 +292,7 @@ func (x *scheduleQueues) link(s *listedSchedule) {
 	}
 	if latest != "" {
 		name := s.Name
-		if !s.Defined {
+		if !s.Defined && s.Selector != "" {
 			name = serviceSuffix.ReplaceAllString(name, "")
 		}
 		s.JobsAddress = address{View: "search", Queue: latest, Schedule: name}.String()

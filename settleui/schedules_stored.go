@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/tableprefix"
@@ -95,7 +96,7 @@ type storedQuery struct {
 func readStoredQuery(r *http.Request, store shownStore) storedQuery {
 	q := r.URL.Query()
 	return storedQuery{store.key, schedule.StoredQuery{
-		Prefix: q.Get("prefix"), Only: schedule.StoredFilter(q.Get("state")), After: q.Get("after"), Before: q.Get("before"), Limit: schedulesPerPage,
+		Prefix: strings.TrimSpace(q.Get("prefix")), Only: schedule.StoredFilter(q.Get("state")), After: q.Get("after"), Before: q.Get("before"), Limit: schedulesPerPage,
 	}}
 }
 
@@ -166,7 +167,7 @@ func (h *handler) showStored(w http.ResponseWriter, r *http.Request, at address)
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	view.Report = storedReport(ctx, store, at.Result, r.URL.Query().Get("entry"))
+	view.Report = storedReport(ctx, store, at.Result, r.URL.Query())
 	page, err := store.Browse(ctx, view.At.StoredQuery)
 	view.Err = err
 	queues := h.scheduleQueues()
@@ -184,16 +185,35 @@ func (h *handler) showStored(w http.ResponseWriter, r *http.Request, at address)
 	h.render(w, statusOf(err), "stored", view)
 }
 
-// storedReport describes the result of a change. Anyone can write a link, so the name must fit the store.
-func storedReport(ctx context.Context, store shownStore, do, name string) string {
+// storedReport describes the result of a change. It is empty unless that fits the schedule as it is now, because
+// anyone can write a link, and the schedule may have changed again.
+func storedReport(ctx context.Context, store shownStore, do string, result url.Values) string {
+	name := result.Get("entry")
 	change, known := storedChanges[do]
 	if !known || name == "" {
 		return ""
 	}
-	if _, err := store.Get(ctx, name); errors.Is(err, schedule.ErrNoEntry) != (do == "delete") {
+	s, err := store.Get(ctx, name)
+	fits := err == nil
+	switch do {
+	case "delete":
+		fits = errors.Is(err, schedule.ErrNoEntry)
+	case "pause", "resume":
+		fits = fits && s.Paused == (do == "pause")
+	}
+	if !fits {
 		return ""
 	}
-	return fmt.Sprintf(change.report, cut(name, excerptSize))
+	text := fmt.Sprintf(change.report, cut(name, excerptSize))
+	from, badFrom := time.Parse(time.RFC3339, result.Get("from"))
+	to, badTo := time.Parse(time.RFC3339, result.Get("to"))
+	switch {
+	case do != "resume" || badFrom != nil || badTo != nil:
+		return text
+	case from.IsZero():
+		return fmt.Sprintf("%s Its runs up to %s were dropped.", text, stamp(to))
+	}
+	return fmt.Sprintf("%s Its runs after %s and up to %s were dropped.", text, stamp(from), stamp(to))
 }
 
 func (h *handler) describeStored(s schedule.Stored) storedRow {
@@ -279,11 +299,19 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 	back := readStoredQuery(r, store).String()
 	name := r.PostFormValue("entry")
 	if !h.useTicket(r.Context(), t) {
-		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: submittedText + " " + fmt.Sprintf(change.report, cut(name, excerptSize)), Back: back})
+		text := strings.TrimSpace(submittedText + " " + storedReport(r.Context(), store, do, url.Values{"entry": {name}}))
+		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: text, Back: back})
 		return
 	}
 	ctx, cancel := detach(r.Context())
 	defer cancel()
+	result := url.Values{"result": {do}, "entry": {name}}
+	if do == "resume" {
+		if before, err := store.Get(ctx, name); err == nil && before.Paused { // the resume reports any error
+			result.Set("from", before.Last.UTC().Format(time.RFC3339))
+			result.Set("to", time.Now().UTC().Format(time.RFC3339))
+		}
+	}
 	err = h.logChange(ctx, change.apply(store.Store, ctx, name), change.logged, "store", store.key, "entry", cut(name, excerptSize))
 	if err != nil {
 		h.returnTicket(ctx, t)
@@ -298,6 +326,6 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 	case err != nil:
 		h.fail(w, r, err)
 	default:
-		redirect(w, back+"&result="+do+"&entry="+url.QueryEscape(name))
+		redirect(w, back+"&"+result.Encode())
 	}
 }

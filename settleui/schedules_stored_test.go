@@ -59,7 +59,7 @@ func TestStoredSchedules_AreListedByPrefixInPages(t *testing.T) {
 		assert.Equal(t, reports[:20], second.follow("Previous page").scheduleNames())
 		assert.Contains(t, second.text(), "5 of 25 schedules")
 		assert.Contains(t, first.scheduleRow("report_00").follow("emails").text(), "No ready jobs")
-		for _, prefix := range []string{"%", "report_ ", "\xff", "\x00", strings.Repeat("r", 1000)} {
+		for _, prefix := range []string{"%", "report _", "\xff", "\x00", strings.Repeat("r", 1000)} {
 			assert.Contains(t, v.open(storedView+"&prefix="+url.QueryEscape(prefix)).text(), "No schedule matches", "%q", prefix)
 		}
 	})

@@ -31,7 +31,8 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 	}
 	only := schedule.StoredFilter(cmd.String("only"))
 	var rows []table.Row
-	var overdue, paused bool
+	var overdue bool
+	var paused []schedule.Status
 	tables := operands(s.args.values...)
 	if len(names) > 1 {
 		tables = " TABLE"
@@ -41,11 +42,17 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 		if err != nil {
 			return err
 		}
+		byName := make(map[string][]schedule.Status)
+		for _, e := range entries {
+			byName[e.Name] = append(byName[e.Name], e)
+		}
 		for _, e := range entries {
 			if only == schedule.OnlyProblems && !e.NeedsAttention() || only == schedule.OnlyPaused && !e.Paused {
 				continue
 			}
-			paused = paused || e.Paused
+			if e.Paused && currentRow(byName[e.Name]).When == e.When {
+				paused = append(paused, e)
+			}
 			overdue = overdue || e.Overdue
 			state := scheduleState{
 				last: e.Last, next: e.Next, job: e.LastJob, skipped: e.Skipped, skipReason: e.SkipReason, runSkipped: e.RunSkipped, keyHolder: e.KeyHolder,
@@ -57,7 +64,7 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 			}
 			rows = append(rows, row)
 			if s.json {
-				if err := s.printJSON(state.fields(map[string]any{"table": name, "name": e.Name, "when": e.When})); err != nil {
+				if err := s.printJSON(state.fields(map[string]any{"table": name, "name": e.Name, "when": e.When, "dropped_since": utc(e.DroppedSince)})); err != nil {
 					return err
 				}
 			}
@@ -71,8 +78,11 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 		s.note("no schedules; an entry is listed once a scheduler has run it")
 	default:
 		s.print(append(table.Row{"table", "name", "when"}, scheduleColumns...), rows)
-		if paused {
+		if len(paused) > 0 {
 			s.note("\npaused: the next run advances, but nothing is enqueued")
+			for _, e := range paused {
+				s.note("resuming %s drops its runs from %s until then", shownName(e.Name), formatTime(e.DroppedSince))
+			}
 			s.note("resume an entry: settle%s schedules -resume NAME%s", s.repeatedFlags(), tables)
 		}
 		if overdue {

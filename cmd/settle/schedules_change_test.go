@@ -15,13 +15,16 @@ func TestSchedules_PausesAndResumesAnEntry(t *testing.T) {
 		type entry struct{ Paused, Overdue bool }
 		list := func() []entry { return decodeAll[entry](t, s.operate("-json schedules").out) }
 
-		assert.Equal(t, callResult{out: "paused the schedule \"Invoices\"\n"}, s.operate("schedules -pause Invoices"))
+		paused := s.operate("schedules -pause Invoices")
+		assert.Equal(t, "paused the schedule \"Invoices\"\n", paused.out)
+		assert.Zero(t, paused.code)
 		assert.Equal(t, []entry{{true, true}, {false, true}}, list())
 		listed := s.operate("schedules")
 		assert.Contains(t, listed.out, "paused, overdue")
 		assert.Contains(t, listed.errs, "schedules -resume NAME")
 
-		assert.JSONEq(t, `{"table": "schedules", "resumed": "invoices"}`, s.operate("-json schedules -resume invoices").out)
+		type result struct{ Table, Resumed string }
+		assert.Equal(t, []result{{"schedules", "invoices"}}, decodeAll[result](t, s.operate("-json schedules -resume invoices").out))
 		assert.Equal(t, []entry{{false, false}, {false, true}}, list())
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 	_ "time/tzdata" // resuming a stored schedule needs its zone, which the host may lack
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -208,7 +209,8 @@ func (s *shell) changeStored(ctx context.Context, storeName string, c storedChan
 		return err
 	}
 	defer end()
-	if _, err := store.Get(ctx, name); err != nil {
+	before, err := store.Get(ctx, name)
+	if err != nil {
 		return err
 	}
 	result := fmt.Sprintf("dry run: would %s the schedule %q", c.name, name)
@@ -224,9 +226,21 @@ func (s *shell) changeStored(ctx context.Context, storeName string, c storedChan
 		}
 		result = fmt.Sprintf(c.did, name)
 	}
-	if s.json {
-		return s.printJSON(map[string]any{"name": name, "action": c.name, "dry_run": s.dryRun})
+	return s.printScheduleChange(result, map[string]any{"name": name, "action": c.name, "dry_run": s.dryRun}, storedLoss(c.name, before, time.Now()))
+}
+
+// storedLoss returns the runs that the named change drops. A store does not record when a pause began.
+func storedLoss(change string, e schedule.Stored, now time.Time) entryLoss {
+	switch {
+	case change == "pause" && e.Overdue && !e.Paused && !e.Next.IsZero() && e.Next.Before(now):
+		return missedLoss(e.Next)
+	case change != "resume" || !e.Paused:
+		return entryLoss{}
+	case e.Last.IsZero():
+		return entryLoss{"the resume drops all runs up to " + formatTime(now), map[string]any{"dropped_until": utc(now)}}
 	}
-	_, err = fmt.Fprintln(s.out, result)
-	return err
+	return entryLoss{
+		fmt.Sprintf("the resume drops the runs after the last, at %s, up to %s", formatTime(e.Last), formatTime(now)),
+		map[string]any{"dropped_since": utc(e.Last), "dropped_until": utc(now)},
+	}
 }
