@@ -119,7 +119,6 @@ func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Me
 // function panics, which the scheduler logs and retries. [UniquePer] uses the period of the instant,
 // however late the job is published.
 func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at time.Time) settle.Message {
-	periodic.SetFormerNames(t.name, t.former)
 	return func(at time.Time) settle.Message {
 		var v T
 		if args != nil && !periodic.IsSample(at) {

@@ -71,6 +71,7 @@ import (
 	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/exactjson"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/periodic"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/internal/typed"
 )
@@ -214,6 +215,7 @@ func newPolicy(name string, settings []Setting) policy {
 	for _, n := range p.names() {
 		defined.Store(n, nil)
 	}
+	periodic.SetFormerNames(p.name, p.former)
 	p.destination = typed.NewDestination(p.defaultQueue)
 	return p
 }
