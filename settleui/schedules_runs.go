@@ -91,7 +91,7 @@ func (h *handler) scheduleQueues() *scheduleQueues {
 			x.deadOf[keyOfGroup(q.jobs, q.deadLetter)] = group
 		}
 	}
-	for _, box := range h.options.Outboxes {
+	for _, box := range h.outboxes() {
 		q := outboxQueue(box)
 		x.others[q.Label] = q
 	}
