@@ -83,8 +83,14 @@ func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 	// Once does not wait for a committed key, even if a handler has locked it, so Probe skips such a
 	// key. It searches for the empty key then, because MariaDB would lock the rows whose key is NULL.
 	unseen := keyIf(l, "(SELECT COUNT(*)"+from+l.HasKey(":group")+") = 0", "''")
+	// At REPEATABLE READ, the read by id takes a shared lock on the row. With RowLock, it would wait for a
+	// running handler, and no claim queues for a locked row. The search by key locks only the index there.
+	present := 2
+	if l.Locked() {
+		present = 0
+	}
 	return schema.KeyGuards{
-		Peek:      "SELECT IF(COUNT(*) = 0, 1, 2), 0" + from + l.HoldsKey(),
+		Peek:      fmt.Sprintf("SELECT IF(COUNT(*) = 0, 1, %d), 0", present) + from + l.HoldsKey(),
 		Pin:       "SELECT t." + l.Q(column) + from + waiting + share + " SKIP LOCKED",
 		Probe:     "SELECT 1" + from + unseen + share + " NOWAIT",
 		ProbeHold: "SELECT 1" + from + l.HasKey(":hold_group") + share + " NOWAIT",
