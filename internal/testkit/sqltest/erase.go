@@ -30,6 +30,7 @@ func Erase(t *testing.T, db *engine.Database, locks ...sqlq.Form) {
 		"literal":    eraseByLiteralValue,
 		"ambiguous":  eraseByAmbiguousID,
 		"followers":  eraseFollowers,
+		"missed":     eraseFollowerOfMissedJob,
 		"many":       eraseMany,
 		"locks": func(t *testing.T, db *engine.Database, table sqlq.Table) {
 			for i, form := range locks {

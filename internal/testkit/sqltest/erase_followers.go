@@ -44,3 +44,48 @@ func eraseFollowers(t *testing.T, db *engine.Database, table sqlq.Table) {
 	}))
 	assert.Equal(t, [2]int{0, 3}, [2]int{rowsIn(t, db, table.Name+" WHERE msg_key = 'ann'"), rowsIn(t, db, table.Name)})
 }
+
+// beforeStatement is a transaction that passes the text of each query and batch step to a function first.
+type beforeStatement struct {
+	engine.Execer
+	call func(text string)
+}
+
+func (tx beforeStatement) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+	tx.call(text)
+	return tx.Execer.Query(ctx, text, args...)
+}
+
+func (tx beforeStatement) Batch(ctx context.Context, steps []engine.Step) error {
+	for _, step := range steps {
+		tx.call(step.SQL)
+	}
+	return tx.Execer.Batch(ctx, steps)
+}
+
+// eraseFollowerOfMissedJob lets the only matching job enqueue another and leave the table, after the search has
+// read the newest rows and before it reaches that job.
+func eraseFollowerOfMissedJob(t *testing.T, db *engine.Database, table sqlq.Table) {
+	q := Create(t, db, table)
+	ann := settle.Message{Key: "ann", Body: []byte(`{"Customer":"ann"}`)}
+	enqueue(t, q, ann)
+	require.NoError(t, q.Publish(t.Context(), make([]settle.Message, 1100)...))
+	pages := 0
+	require.NoError(t, db.Commit(t.Context(), func(tx engine.Execer) error {
+		run := func(text string) {
+			if !strings.Contains(text, table.Payload) || !strings.Contains(text, "ORDER BY") {
+				return
+			}
+			if pages++; pages == 2 {
+				_, err := tx.Exec(t.Context(), "DELETE FROM "+table.Name+" WHERE msg_key = 'ann'")
+				assert.NoError(t, err)
+				assert.NoError(t, q.PublishIn(t.Context(), tx, ann))
+			}
+		}
+		r, err := q.DeleteJobsIn(t.Context(), &beforeStatement{tx, run}, sqlq.JobFilter{Argument: "Customer=ann"})
+		assert.Equal(t, sqlq.JobResult{Total: 1, Done: 1}, r)
+		return err
+	}))
+	require.Greater(t, pages, 1, "the search needs several pages")
+	assert.Zero(t, rowsIn(t, db, table.Name+" WHERE msg_key = 'ann'"))
+}

@@ -28,9 +28,10 @@ func (s *selection) eraseFollowers(ctx context.Context, sum sqlq.JobResult) (_ s
 	if s.end == "" || f.ID+f.RowID+f.MessageID != "" {
 		return sum, nil
 	}
-	// After a running job, the caller repeats the call anyway.
+	// The first round runs even if nothing has matched, because a job may have enqueued another and left the
+	// table before the search reached it. After a running job, the caller repeats the call anyway.
 	table := s.parts[0]
-	for round := 0; round < followerRounds && len(table.ids) > 0 && sum.Skipped+sum.Failed == 0; round++ {
+	for round := 0; round < followerRounds && (round == 0 || len(table.ids) > 0) && sum.Skipped+sum.Failed == 0; round++ {
 		s.after = s.end
 		if table.ids, err = table.find(ctx); err != nil {
 			return sum, err
