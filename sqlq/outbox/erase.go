@@ -30,8 +30,8 @@ const erasedBody = `"erased"`
 
 // Erase removes the body, headers, keys and last error of every record that matches a filter, and returns their
 // number. It also marks the records, so that they are never sent again, and marking consumers skip their copies.
-// The emptied rows stay until they are purged. A key that is held for a period stays held; see
-// [Box.ReleaseUnique]. Erase scans the whole records table.
+// The emptied rows stay until they are purged. A key with Unique.For is freed, unless its record was already
+// marked or dropped; see [Box.ReleaseUnique]. Erase scans the whole records table.
 //
 // The filter selects as it does for jobs. ID and MessageID equal Message.ID, which defaults to the record's id. An
 // empty filter is an error, and so are State, Failed, Final, AsOf and RowID, which describe the rows of a queue.
