@@ -64,3 +64,29 @@ func TestOneStart_RebalanceDeadLettersACancelledRecord(t *testing.T) {
 		})
 	}
 }
+
+func TestOneStart_RebalanceDropsARunningRecordWithNoDeadLetter(t *testing.T) {
+	services.Extended(t)
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(2)
+	s.RebalanceTimeout = 12 * time.Second
+	options := settle.Options{Workers: 2, MaxAttempts: 1, DeadLetter: settle.NoDeadLetter}
+	c.fill(s.Topic, 0, 0, 1)
+	c.fill(s.Topic, 1, 0, 1)
+	release := make(chan struct{})
+	defer close(release)
+	first := c.serve(s, options, func(context.Context, *settle.Delivery) settle.Outcome {
+		<-release
+		return settle.Ack()
+	})
+	first.awaitCalls(2)
+
+	options.Workers = 1 // so that a repeated record comes first
+	second := c.serve(s, options, acknowledge)
+	c.fill(s.Topic, 0, 1, 2)
+	c.fill(s.Topic, 1, 1, 2)
+	second.awaitCalls(1)
+	assert.NotContains(t, second.handled(), "0/0")
+	assert.NotContains(t, second.handled(), "1/0")
+}
