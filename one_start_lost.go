@@ -16,12 +16,20 @@ import (
 // lostRunTTL is how long a process expects the redelivery. After that, another process has received it.
 const lostRunTTL = 10 * time.Minute
 
-// lostRuns remembers such messages by their messageKey. The zero value is ready to use.
+// lostRunKey identifies a message. Messages of several types may share an ID, such as that of an order.
+type lostRunKey struct {
+	message     uint64
+	messageType string
+}
+
+func lostRunKeyOf(d *Delivery) lostRunKey { return lostRunKey{messageKey(d), d.Type} }
+
+// lostRuns remembers such messages. The zero value is ready to use.
 type lostRuns struct {
 	used atomic.Bool // lostAt is not empty
 
 	mu     sync.Mutex // guards the fields below
-	lostAt map[uint64]time.Time
+	lostAt map[lostRunKey]time.Time
 	pruned time.Time
 }
 
@@ -40,9 +48,9 @@ func (sub *Subscription) noteLostRun(d *Delivery) {
 	}
 	d.state.lostRunNoted = true
 	if r.lostAt == nil {
-		r.lostAt = make(map[uint64]time.Time)
+		r.lostAt = make(map[lostRunKey]time.Time)
 	}
-	r.lostAt[messageKey(d)] = time.Now()
+	r.lostAt[lostRunKeyOf(d)] = time.Now()
 	r.used.Store(true)
 }
 
@@ -76,10 +84,10 @@ func (r *lostRuns) has(d *Delivery) bool {
 	defer r.mu.Unlock()
 	if time.Since(r.pruned) > time.Minute {
 		r.pruned = time.Now()
-		maps.DeleteFunc(r.lostAt, func(_ uint64, at time.Time) bool { return time.Since(at) > lostRunTTL })
+		maps.DeleteFunc(r.lostAt, func(_ lostRunKey, at time.Time) bool { return time.Since(at) > lostRunTTL })
 		r.used.Store(len(r.lostAt) > 0)
 	}
-	_, lost := r.lostAt[messageKey(d)]
+	_, lost := r.lostAt[lostRunKeyOf(d)]
 	return lost
 }
 
@@ -90,6 +98,6 @@ func (r *lostRuns) forget(d *Delivery) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.lostAt, messageKey(d))
+	delete(r.lostAt, lostRunKeyOf(d))
 	r.used.Store(len(r.lostAt) > 0)
 }

@@ -152,3 +152,26 @@ func TestOneStart_RunsARedrivenJobAfterALostSession(t *testing.T) {
 		assert.EqualValues(t, 2, starts.Load())
 	})
 }
+
+func TestOneStart_LostSessionSparesAnotherTypeWithTheSameID(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		broker := new(settlemem.Broker)
+		queue := broker.Queue("orders")
+		require.NoError(t, queue.Publish(t.Context(), settle.Message{ID: "order-7", Type: "payout"}, settle.Message{ID: "order-7", Type: "receipt"}))
+		var payouts, receipts atomic.Int32
+		rt := new(settle.Runtime)
+		rt.Handle(queue, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+			if d.Type == "receipt" {
+				receipts.Add(1)
+				return settle.Ack()
+			}
+			payouts.Add(1)
+			return settle.Retry(awaitCancellation(ctx))
+		}, settle.Options{Workers: 1, Prefetch: 2, MaxAttempts: 1, MaxCrashes: 3, DeadLetter: "dead"})
+		runUntilIdle(t, rt)
+		broker.Sever()
+		idle()
+		assertInterrupted(t, broker, &payouts)
+		assert.EqualValues(t, 1, receipts.Load())
+	})
+}
