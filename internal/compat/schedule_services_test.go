@@ -17,10 +17,15 @@ import (
 // The writer ran the entry "Cleanup" in the services shop and billing. Each enqueued one job, and then skipped
 // an instant.
 func TestReleasedSchedule_KeepsServicesAndLastRuns(t *testing.T) {
+	t.Run("3b0ec966", func(t *testing.T) { keepsServicesAndLastRuns(t, "app-3b0ec966", 22) })
+	t.Run("4aa82902", func(t *testing.T) { keepsServicesAndLastRuns(t, "app-4aa82902", 23) })
+}
+
+func keepsServicesAndLastRuns(t *testing.T, name string, version int) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			f := loadNamed(t, kind, "app-3b0ec966", 22)
+			f := loadNamed(t, kind, name, version)
 			db := f.db.Database()
 			scheduler := func(queue, jobType string) *schedule.Scheduler {
 				return &schedule.Scheduler{DB: f.db, Logger: sqltest.Quiet, Entries: []schedule.Entry{{

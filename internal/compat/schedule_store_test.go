@@ -61,10 +61,15 @@ func TestReleasedStore_ContinuesItsSchedules(t *testing.T) {
 
 // See testdata/appwriter/linked.go.
 func TestReleasedStore_KeepsItsLastJobsAndBounds(t *testing.T) {
+	t.Run("2afeb814", func(t *testing.T) { keepsLastJobsAndBounds(t, "app-2afeb814") })
+	t.Run("4aa82902", func(t *testing.T) { keepsLastJobsAndBounds(t, "app-4aa82902") })
+}
+
+func keepsLastJobsAndBounds(t *testing.T, name string) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			store := &schedule.Store{DB: loadNamed(t, kind, "app-2afeb814", 23).db}
+			store := &schedule.Store{DB: loadNamed(t, kind, name, 23).db}
 			page, _, err := store.List(t.Context(), "", "", 0)
 			require.NoError(t, err)
 			var described []string

@@ -70,6 +70,7 @@ ccd46688 pauses
 c64febf6 stored
 3b0ec966 services
 2afeb814 linked
+4aa82902 services linked
 EOF
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
