@@ -3,6 +3,7 @@ package settleui
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
 	"time"
@@ -58,6 +59,10 @@ func (h *handler) logLink(r *http.Request) {
 		return
 	}
 	link := url.URL{Scheme: "http", Host: r.Host, Path: "/", RawQuery: h.access.token.Query()}
+	// The sender chooses the Host. With the port of another local program, the link would hand it the token.
+	if own, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
+		link.Host = own.String()
+	}
 	if r.TLS != nil {
 		link.Scheme = "https"
 	}

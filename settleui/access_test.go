@@ -94,3 +94,16 @@ func TestAccess_StandaloneIsClosedToo(t *testing.T) {
 	w := origin{"192.0.2.1:50000", "localhost", ""}.send(settleui.NewStandalone(settleui.Options{}), get(""))
 	assert.Equal(t, http.StatusForbidden, w.Code)
 }
+
+func TestAccess_LoggedLinkNamesTheServersOwnAddress(t *testing.T) {
+	var log logBuffer
+	server := httptest.NewServer(settleui.NewStandalone(settleui.Options{Logger: log.logger()}))
+	defer server.Close()
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, server.URL, nil)
+	require.NoError(t, err)
+	request.Host = "localhost:1"
+	response, err := server.Client().Do(request)
+	require.NoError(t, err)
+	require.NoError(t, response.Body.Close())
+	assert.Contains(t, log.String(), server.URL+"/?token=")
+}
