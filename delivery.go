@@ -127,7 +127,7 @@ type deliveryState struct {
 	lane           *lane                        // nil without a lane
 	verdict        Verdict
 	duration       time.Duration // the handler's run time; zero without an observer or Runtime.Control
-	settleFailures int
+	settleFailures int32
 	stage          atomic.Int32 // stageQueued or a later stage
 	groupSize      int32        // the size of its group when it was held or parked
 	crashCount     crashCount

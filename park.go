@@ -54,7 +54,7 @@ func (s *session) park(d *Delivery) {
 		one.freeCrashSlot()
 	}
 	parked := s.setWait(d, waitParked)
-	if !s.parked.add(d, parkBackoff(d.state.settleFailures)) { // the session is closed
+	if !s.parked.add(d, parkBackoff(int(d.state.settleFailures))) { // the session is closed
 		s.releaseRejected(d)
 		return
 	}

@@ -395,7 +395,7 @@ func (sub *Subscription) watchSettlements(batch []Settlement) {
 		s := symptom.Setback{Kind: symptom.Unsettled, Type: d.Type, ID: d.ID, Err: one.Err, Key: messageKey(d)}
 		s.NoDeadLetter = errors.Is(one.Err, ErrNoDeadLetter)
 		if retryableRejection(one.Err) != nil {
-			s.Delay = parkBackoff(d.state.settleFailures + 1)
+			s.Delay = parkBackoff(int(d.state.settleFailures) + 1)
 		}
 		sub.watch.Add(s)
 	}

@@ -228,7 +228,7 @@ func (s *session) handleResults(batch []Settlement) {
 		}
 		switch {
 		case !rejected:
-			s.hold(group, backoffDelay(settleBackoff, maxBackoff, group.state.settleFailures))
+			s.hold(group, backoffDelay(settleBackoff, maxBackoff, int(group.state.settleFailures)))
 		case s.noParking.Load():
 			s.releaseRejected(group)
 		default:
