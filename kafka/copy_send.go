@@ -21,9 +21,11 @@ import (
 const (
 	// copyPatience is how long Settle waits for a new copy. A copy that takes longer is overdue.
 	copyPatience = 2 * time.Second
-	// briefPatience replaces copyPatience until no copy has been overdue for overdueMemory. That is
-	// longer than the runtime's backoff, so it covers a whole outage.
+	// briefPatience is how long Settle waits for a new copy if another copy was recently overdue. A topic
+	// is then probably unavailable, and waiting copyPatience in each call would delay other settlements.
 	briefPatience = 20 * time.Millisecond
+	// overdueMemory is how long Settle keeps using briefPatience after it has last seen an overdue copy.
+	// The runtime retries that copy's settlement more often, so the brief waits last for a whole outage.
 	overdueMemory = 10 * time.Second
 
 	// shortCause is the length of the cause in a dead letter that was too large with the whole cause.

@@ -97,7 +97,14 @@ func (q *Queue) findHolders(ctx context.Context, ex Execer, inTx bool, in *inser
 			case holder.ID != nil: // a constraint may reject even the row of a duplicate that waits
 				o.looked = kind != waitingKey || in.fragility != schema.Fragile
 				o.holder = holder.ID
-			case holder.Free: // a row that a lenient set skips follows the others, and its hold would not stop it
+			case holder.Free:
+				// Another transaction may take the key before the insert. A strict set then fails as a whole.
+				// A lenient set skips the row instead, and the row is sent again alone, after the other rows.
+				//
+				// That is harmless for a plain key, because the row is then a duplicate. A waiting or replacing
+				// row may still be stored, so it joins a lenient set only if no later row has its Message.Key
+				// and would overtake it. A row with a timed key never joins: the set would skip only the
+				// row's hold, and would still insert its message.
 				o.looked = !lenient || kind == plainKey || kind != timedKey && mayFollow(i)
 				o.Unique.Absent = int64(index(inTx))
 			}
