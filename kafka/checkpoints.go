@@ -23,7 +23,7 @@ import (
 
 // This file lets a Jobs group resume after Kafka has deleted its offsets, which it does when a group
 // stays empty. Workers copy their commits to a topic as checkpoints. A checkpoint follows its commit, so
-// resuming from it can repeat records, but skips none. contributing/architecture.md describes the format.
+// resuming from it can repeat records, but skips none. contributing/stored-formats.md describes the format.
 
 const (
 	checkpointInterval = 5 * time.Second

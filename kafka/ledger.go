@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// This file encodes and decodes ledgers. contributing/architecture.md describes the format.
+// This file encodes and decodes ledgers. contributing/stored-formats.md describes the format.
 
 const (
 	ledgerPrefix = "settle1:"

@@ -15,7 +15,8 @@ import (
 // needs the limit, because an error leaves its transaction open.
 //
 // The server has no setting that ends with a transaction. So a user variable keeps the session's own
-// value, which the transaction's last statement restores. Both statements can be repeated.
+// value, which the transaction's last statement restores. Both statements can be repeated. If the value
+// cannot be restored, the connection is closed instead of returned to the pool.
 
 // mariaDBIdleSettings replace wait_timeout during a transaction, unless they are zero.
 var mariaDBIdleSettings = []string{"idle_transaction_timeout", "idle_write_transaction_timeout", "idle_readonly_transaction_timeout"}

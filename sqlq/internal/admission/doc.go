@@ -3,7 +3,7 @@
 //
 // policy.go has the order of the calls. It does no I/O, has no timer and reads no clock. line.go makes
 // callers wait for it, statement.go connects it to a driver, and limit.go has the time limits.
-// contributing/architecture.md states the rules in one table.
+// contributing/architecture.md summarizes the rules in one table.
 //
 // The package uses these terms:
 //

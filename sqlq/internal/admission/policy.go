@@ -19,7 +19,8 @@ const (
 	// Poll is short and must be on time, such as a check for new work or a heartbeat.
 	Poll
 	// Start is a chore that each queue needs before it runs. If it is late (see [policy.markLate]), it may
-	// use the whole pool.
+	// use the whole pool. Queues in separate tables, and those of a pool whose sessions vary, share no
+	// statement of their starts, so many of them would otherwise start slowly.
 	Start
 	// Chore is other background work, such as a count.
 	Chore

@@ -235,6 +235,8 @@ func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver
 	if !isTrue(guarded) {
 		return errors.Join(errGuarded, tx.Rollback(ctx))
 	}
+	// A claim ahead sees its rows before it commits. It rolls back if a crash could dead-letter one of
+	// them while the row still waits for a worker.
 	if ahead && slices.ContainsFunc(*rows, (*row).needsWorker) {
 		return errors.Join(errNeedsWorker, tx.Rollback(ctx))
 	}

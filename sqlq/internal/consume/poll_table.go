@@ -18,7 +18,8 @@ import (
 )
 
 // tablePollers poll each table on behalf of all its idle queues, with one statement per table and
-// Poll. A queue with a row that is due or nearly due then polls by itself.
+// Poll. While notifications work, the interval is at least [database.NotifiedPoll]. The statement does not
+// scan delayed rows. A queue with a row that is due or nearly due then polls by itself.
 type tablePollers struct {
 	mu     sync.Mutex // guards the fields below; acquired before a tablePoller's
 	tables map[pollerKey]*tablePoller

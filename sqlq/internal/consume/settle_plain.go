@@ -10,7 +10,8 @@ import (
 )
 
 // This file settles the usual group, in which every delivery still owns its row, with one plain statement
-// per event; see [schema.PlainSettler].
+// per event; see [schema.PlainSettler]. MySQL and MariaDB use it for leased rows. Unless the statements
+// match every row, they are rolled back, and the batch statements settle the group.
 
 // excludeTriggers removes the plain statements of a table that may have triggers.
 func (q *Queue) excludeTriggers(ctx context.Context, l *schema.Layout, stmts *schema.Statements) error {

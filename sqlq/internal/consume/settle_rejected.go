@@ -30,6 +30,11 @@ import (
 //
 // For example, eight retries fail as a group, because a CHECK constraint rejects the long cause of one.
 // Halving settles the other seven (rule 1), and the eighth is stored with 50 bytes of its cause (rule 2).
+//
+// A row that is at fault waits in one of three ways. With a lease, the runtime parks its delivery, and
+// retries the settlement with backoff. Under a lock or HandleTx, that would tie up a connection, so the row
+// is deferred in the table and redelivered when it is due. If the database rejects the deferral too, this
+// process skips the row until a backoff has passed; see quarantine.go.
 
 // settleFunc settles all the given rows or none of them.
 type settleFunc func([]*job) error

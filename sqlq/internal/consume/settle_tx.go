@@ -40,6 +40,8 @@ func (s *settler) ackTx(ctx context.Context, tx driver.Tx, j *job, deferred bool
 			return true, s.aboutQueueRow(ctx, err) || s.classify(err).Conflict, err
 		}
 	}
+	// Unlike other writes, the commit is not limited to a share of the lease or the deadline. No other
+	// connection could repeat it, so ending it early would only lose the handler's work.
 	if err := tx.Commit(ctx, nil, after); err != nil {
 		return false, s.aboutQueueRow(ctx, err) || s.classify(err).Conflict, err
 	}

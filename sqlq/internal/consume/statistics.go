@@ -14,7 +14,7 @@ import (
 
 // statistics tracks when to refresh the table's planner statistics. They are usually collected
 // while the queue is nearly empty. After a burst, the resulting plan may scan the whole table for
-// each claim.
+// each claim. MySQL and MariaDB need no refresh, so their Analyze does nothing.
 type statistics struct {
 	claimed atomic.Int64 // rows since the last check
 	look    periodicTask

@@ -35,10 +35,14 @@ func (w leasedWrite) limits() writeLimits {
 		statement:     w.share.limit(w.timeouts),
 		slowStatement: w.share.left * 2 / 3, // a silent connection must still leave time for another
 	}
-	if w.limitsLocks && w.timeouts > 1 { // each try joins the end of a contended lock's queue
+	// Each try joins the end of a contended lock's queue, so short waits might never reach its front.
+	// After the second timeout, the wait therefore doubles with each try.
+	if w.limitsLocks && w.timeouts > 1 {
 		limits.lock = backoff.Double(limits.lock, w.lease/3, w.timeouts-1)
 	}
-	if !w.reportsLocks && w.timeouts == 0 { // the application's session has its own lock timeout
+	// A wrapped *sql.DB keeps the application's lock timeout, so the server may not report a lock in time.
+	// The client ends the first try instead, usually after a second, and takes that as a sign of a lock.
+	if !w.reportsLocks && w.timeouts == 0 {
 		limits.statement = max(w.lockWait(0), 2*w.share.took)
 	}
 	return limits

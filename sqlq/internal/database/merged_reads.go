@@ -16,6 +16,9 @@ import (
 )
 
 // This file merges the queries that several queues of a table send together, each about its own rows.
+//
+// A query waits 2 ms for others; see package gather. Queries with the same text then become one UNION. If
+// the shared statement fails, each queue repeats its own query, so that it gets only its own error.
 
 const (
 	maxUnited = 32  // queries of one statement

@@ -11,6 +11,8 @@ type Pipeliner interface{ Pipelines() }
 
 // Pipeline is an Execer that can send the queries of independent reads together. It is not safe for
 // concurrent use.
+//
+// On PostgreSQL, it saves round trips in the checks of a queue's start and in the catalog reads of Migrate.
 type Pipeline struct {
 	Execer
 	running *pipelinedRead // nil while queries are sent one by one

@@ -7,9 +7,14 @@ import (
 )
 
 // This file holds most optional interfaces of a [Dialect], each with the fallback for a dialect that
-// lacks it. contributing/architecture.md says where the others are. They are detected by type
-// assertions, so a changed signature would silently select the fallback. Each database package
-// therefore asserts its interfaces in optional_test.go and migrations_test.go.
+// lacks it. They are detected by type assertions, so a changed signature would silently select the
+// fallback. Each database package therefore asserts its interfaces in optional_test.go and
+// migrations_test.go.
+//
+// This package and package migrate declare further optional interfaces in the files of their subjects,
+// such as autocommit.go. Some are unexported: package consume has lockLimiter, and package database has
+// replicator, primaryAsker, poolChecker, lockSkippingReader, lockWaitDecliner, lockWaitLimiter, dirtyReader,
+// overflower and ddlPooler.
 
 // Server is the dialect of a database with concurrent writers, row locks and advisory locks.
 // Without it, RowLock is unavailable, advisory locks are held in the process, and rows are settled
