@@ -70,6 +70,8 @@ func (sub *Subscription) updateLostRuns(d *Delivery, err error) {
 	case action == ActionRelease:
 	case err == nil:
 		sub.lostRuns.forget(d)
+	case action == ActionAck && IsRefused(err):
+		// The source has deferred the message in place, and its ack must succeed once the server allows it.
 	case action != ActionSnooze:
 		sub.noteLostRun(d)
 	}
