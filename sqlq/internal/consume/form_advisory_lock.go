@@ -493,7 +493,7 @@ func (f *advisoryLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 	case errors.Is(err, errUntouched) && f.settleGone(ctx, pin, j):
 	default: // the handler's writes are rolled back, so the message must be redelivered
 		pin.unsure = driver.IsUnsure(err)
-		f.lose(pin, errors.Join(errUndone, err, s.backOff(ctx, j.row, err)))
+		f.lose(pin, errors.Join(errUndone, err, s.backOff(ctx, pin.conn, j.row, err)))
 		f.settleDead(ctx, pin, one)
 	}
 }

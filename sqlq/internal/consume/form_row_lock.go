@@ -514,7 +514,7 @@ func (f *rowLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 			pin.unsure = true
 			pin.conn.Kill()
 		}
-		f.connectionLost(ctx, pin, errors.Join(err, errUndone, s.backOff(ctx, j.row, err)), one)
+		f.connectionLost(ctx, pin, errors.Join(err, errUndone, s.backOff(ctx, pin.conn, j.row, err)), one)
 	}
 }
 

@@ -135,22 +135,27 @@ func (s *settler) backoffSteps(r *row) []driver.Step {
 	return []driver.Step{{SQL: st.SQL, Args: st.Args(&vs)}}
 }
 
-// backOff runs backoffSteps after the server has ended the transaction of a locked row with the given error.
-// It leaves a row alone that another consumer has locked since.
-func (s *settler) backOff(ctx context.Context, r *row, why error) error {
+// backOff runs backoffSteps after the transaction of a locked row has ended with the given error. It uses the
+// row's own connection, because the handlers may hold all others. It leaves a row alone that another consumer
+// has locked since.
+func (s *settler) backOff(ctx context.Context, conn driver.Conn, r *row, why error) error {
 	steps := s.backoffSteps(r)
 	if len(steps) == 0 || driver.IsUnsure(why) || !s.queue.DB.Answered(why) && !errors.Is(why, errTxFailed) {
 		return nil
 	}
-	return s.run.run(ctx, func(ex driver.Execer) error {
-		if s.stmts.Relock != nil {
-			vs := s.valuesOf(r)
-			if kept, err := finds(s.statementContext(ctx), ex, s.stmts.Relock, &vs); err != nil || !kept {
-				return err
-			}
-		}
-		return ex.Batch(s.statementContext(ctx), steps)
-	})
+	ctx = s.statementContext(ctx)
+	if s.stmts.Relock == nil { // the session still has the row's advisory lock
+		return conn.Batch(ctx, steps)
+	}
+	tx, err := conn.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	vs := s.valuesOf(r)
+	if kept, err := finds(ctx, tx, s.stmts.Relock, &vs); err != nil || !kept {
+		return errors.Join(err, tx.Rollback(ctx))
+	}
+	return tx.Commit(ctx, steps, nil)
 }
 
 var errUndone = errors.New("transaction rolled back")
