@@ -278,7 +278,7 @@ func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table, maxAtte
 	id := <-ids
 	require.ErrorIs(t, q.Cancel(waiting, id), sqlq.ErrInFlight)
 	close(goOn)
-	if Leased(table) && maxAttempts == 1 {
+	if maxAttempts == 1 {
 		Eventually(t, db, 1, "SELECT count(*) FROM jobs WHERE queue = 'main.dead' AND cause LIKE '%was interrupted%'")
 		return
 	}
