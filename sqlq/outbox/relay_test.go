@@ -48,6 +48,11 @@ func TestRelay_SendsOnlyCommittedRecords(t *testing.T) {
 		assert.Equal(t, []string{"full", "plain"}, bodies(got))
 		assert.NotEmpty(t, got[0].id)
 		assert.NotEqual(t, "of another", got[0].id)
+		for _, m := range got {
+			const sender = "x-settle-outbox-sender"
+			assert.Regexp(t, "^"+m.id+":[0-9a-f]{16}$", m.Headers.Get(sender))
+			delete(m.Headers, sender)
+		}
 		full.Headers = settle.Headers{"tenant": "a", "count": int64(3), outbox.DefaultHeader: got[0].id}
 		assert.Equal(t, full, got[0].Message)
 		assert.Equal(t, settle.Message{
