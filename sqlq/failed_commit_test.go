@@ -39,7 +39,11 @@ func TestHandleTx_FailedCommitWaitsForTheBackoff(t *testing.T) {
 			db, handleTx := openTx(t, c.kind)
 			q := sqltest.Create(t, db, c.table)
 			spoil := "KILL CONNECTION_ID()" // MySQL has no deferred constraints
-			if c.kind == sqltest.SQLite || c.kind == sqltest.Postgres {
+			switch c.kind {
+			case sqltest.SQLite: // it enforces no foreign keys by default
+				sqltest.Exec(t, db, "CREATE TABLE customers (id int PRIMARY KEY)")
+				spoil = "INSERT OR ROLLBACK INTO customers VALUES (7), (7)"
+			case sqltest.Postgres:
 				sqltest.Exec(t, db, "CREATE TABLE customers (id int PRIMARY KEY)")
 				sqltest.Exec(t, db, "CREATE TABLE orders (customer int REFERENCES customers DEFERRABLE INITIALLY DEFERRED)")
 				spoil = "INSERT INTO orders VALUES (7)"
@@ -62,7 +66,8 @@ func TestHandleTx_FailedCommitWaitsForTheBackoff(t *testing.T) {
 			assert.Equal(t, []int{1, 2}, take(t, ran, 2))
 			assert.Eventually(t, func() bool {
 				info, err := q.Get(t.Context(), "1")
-				return err == nil && info.Due.After(time.Now().Add(30*time.Minute))
+				_, countsLater := c.table.Form.(sqlq.RowLock) // it stores the count of a failed commit with the next claim
+				return err == nil && (countsLater || info.Attempts == 1) && info.Due.After(time.Now().Add(30*time.Minute))
 			}, 20*time.Second, 20*time.Millisecond)
 			assert.NoError(t, stop())
 			assert.Empty(t, ran)

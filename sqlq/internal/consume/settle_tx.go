@@ -126,12 +126,12 @@ func (s *settler) undoing(j *job, cause error) (schema.Event, schema.Values) {
 // none if the table cannot delay rows.
 func (s *settler) backoffSteps(r *row) []driver.Step {
 	delay := r.RetryDelay()
-	if delay <= 0 || len(s.stmts.DeferClaimed) == 0 {
+	if delay <= 0 || !schema.CanDefer(s.layout) || len(s.stmts.DeferClaimed) == 0 {
 		return nil
 	}
 	vs := s.valuesOf(r)
 	vs.Delay = schema.Micros(delay)
-	st := s.stmts.DeferClaimed[0]
+	st := s.stmts.DeferClaimed[len(s.stmts.DeferClaimed)-1] // an earlier one would refund the attempt
 	return []driver.Step{{SQL: st.SQL, Args: st.Args(&vs)}}
 }
 
