@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"errors"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -70,8 +71,8 @@ func (sub *Subscription) updateLostRuns(d *Delivery, err error) {
 	case action == ActionRelease:
 	case err == nil:
 		sub.lostRuns.forget(d)
-	case action == ActionAck && IsRefused(err):
-		// The source has deferred the message in place, and its ack must succeed once the server allows it.
+	case action == ActionAck && !errors.Is(err, ErrSessionLost):
+		// The server has rejected the ack, which must succeed once the server allows it.
 	case action != ActionSnooze:
 		sub.noteLostRun(d)
 	}
