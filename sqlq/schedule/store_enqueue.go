@@ -195,7 +195,7 @@ func (r *storeRound) try(ctx context.Context, claim storeClaim, mode storeMode) 
 		}
 		blockedAt := r.blockedAt.Load()
 		contended := blockedAt != nil && time.Since(*blockedAt) < blockedMemory
-		limits := patience(mode, contended, rows, time.Since(began))
+		limits := patience(mode, contended, rows, max(time.Since(began), r.minClaimTime))
 		b.probed = limits.Probe
 		r.advance(b, rows, now)
 		b.full = b.full || len(rows) == r.limit

@@ -64,7 +64,7 @@ func TestStoreRound_FindsHeldKeysInFewRoundTrips(t *testing.T) {
 				tx, _ := p.begin()
 				p.publishIn(tx, held...)
 
-				w := &storeWorker{Store: p.Store, db: p.db.Database(), logger: slog.New(slog.DiscardHandler)}
+				w := &storeWorker{Store: p.Store, db: p.db.Database(), logger: slog.New(slog.DiscardHandler), minClaimTime: sqltest.Deadline / 4}
 				before := line.RoundTrips()
 				done, err := w.round(t.Context(), storeClaim{due: time.Now()}, storeBatchRows)
 				trips := line.RoundTrips() - before

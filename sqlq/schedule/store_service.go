@@ -50,6 +50,10 @@ type storeWorker struct {
 	locked   lockedRows // only enqueueDue uses it
 
 	blockedAt atomic.Pointer[time.Time] // when a batch last failed for a lock; nil if none has
+
+	// minClaimTime is the shortest duration that a claim counts as, which the time limits of its publish follow.
+	// It is zero except in tests that must not reach those limits.
+	minClaimTime time.Duration
 }
 
 // lockedRows lets polls and claims pass over the due rows that other transactions have locked. The server
