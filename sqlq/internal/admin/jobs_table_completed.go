@@ -22,8 +22,9 @@ func (t TableJobs) WithCompleted(ctx context.Context, groups []string) (found []
 		own := newTableSQL(s.grouped, action.Filter{})
 		var queries []string
 		for _, group := range some {
-			first := own.completed(s.grouped.Out(schema.RoleGroup, "t")+" AS settle_group", group) + " ORDER BY " + own.column(schema.RoleProcessedAt)
-			queries = append(queries, s.d.First(first, 1))
+			// In ascending order, MariaDB may first read the index entries of all unfinished jobs, whose time is NULL.
+			newest := own.completed(s.grouped.Out(schema.RoleGroup, "t")+" AS settle_group", group) + " ORDER BY " + own.column(schema.RoleProcessedAt) + " DESC"
+			queries = append(queries, s.d.First(newest, 1))
 		}
 		err := s.query(ctx, unionOf(queries), own.args, func(rows driver.Rows) error {
 			found = append(found, "")
