@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/uitest"
