@@ -9,6 +9,7 @@ import (
 	"html"
 	"io"
 	"net/http"
+	"net/http/cookiejar"
 	"net/http/httptest"
 	"net/url"
 	"os"
@@ -110,15 +111,18 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
-	var address string
-	for lines := bufio.NewScanner(out); address == "" && lines.Scan(); {
+	var link string
+	for lines := bufio.NewScanner(out); link == "" && lines.Scan(); {
 		_, after, _ := strings.Cut(lines.Text(), "press Redrive on ")
-		address, _, _ = strings.Cut(after, ". ")
+		link, _, _ = strings.Cut(after, " ")
 	}
-	require.NotEmpty(t, address)
-	address, _, _ = strings.Cut(address, ",")
+	require.NotEmpty(t, link)
+	address, _, _ := strings.Cut(link, "?") // the link's token sets a cookie
 	fixed.Store(true)
-	defer http.DefaultClient.CloseIdleConnections()
+	jar, err := cookiejar.New(nil)
+	require.NoError(t, err)
+	browser := &http.Client{Jar: jar}
+	defer browser.CloseIdleConnections()
 	view := func(answer *http.Response, err error) string {
 		require.NoError(t, err)
 		defer answer.Body.Close()
@@ -126,11 +130,11 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 		require.NoError(t, err)
 		return html.UnescapeString(string(text))
 	}
-	letters := regexp.MustCompile(`<a href="([^"]*)">\w+<span class="unseen"> dead in [^<]*webhooks`).FindStringSubmatch(view(http.Get(address)))
+	letters := regexp.MustCompile(`<a href="([^"]*)">\w+<span class="unseen"> dead in [^<]*webhooks`).FindStringSubmatch(view(browser.Get(link)))
 	require.NotEmpty(t, letters)
-	view(http.PostForm(address+letters[1], url.Values{"do": {"send back"}}))
+	view(browser.PostForm(address+letters[1], url.Values{"do": {"send back"}}))
 	assert.Eventually(t, func() bool {
-		return strings.Contains(view(http.Get(address+letters[1])), "1 dead letter redriven")
+		return strings.Contains(view(browser.Get(address+letters[1])), "1 dead letter redriven")
 	}, services.Patience(30*time.Second), 10*time.Millisecond)
 	assert.Eventually(t, func() bool {
 		to.mu.Lock()
@@ -145,12 +149,12 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 		"":                                                      `(?s)class="stalled"><span><strong>jobs/images.*class="failing-jobs"><span><strong>jobs/billing.*certificate has expired`,
 	} {
 		assert.Eventually(t, func() bool {
-			return regexp.MustCompile(want).MatchString(view(http.Get(address + query)))
+			return regexp.MustCompile(want).MatchString(view(browser.Get(address + query)))
 		}, services.Patience(30*time.Second), 50*time.Millisecond, "%s shows %s", query, want)
 	}
 	everyState := regexp.MustCompile(`>[1-9]\d*<span class="unseen"> \w+ in jobs/shop`)
 	assert.Eventually(t, func() bool {
-		return len(everyState.FindAllString(view(http.Get(address)), -1)) == 6
+		return len(everyState.FindAllString(view(browser.Get(address)), -1)) == 6
 	}, services.Patience(30*time.Second), 50*time.Millisecond, "the shop has jobs in every state")
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))
 	_, _ = io.Copy(io.Discard, out)
