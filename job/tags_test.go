@@ -13,7 +13,7 @@ import (
 
 func TestDefine_RejectsATypeWithABrokenTag(t *testing.T) {
 	type report struct {
-		Day time.Time `json:"day,format:DateOnly"` //lint:ignore SA5008 the invalid tag is the subject
+		Day time.Time `json:"day,format:DateOnly"`
 	}
 	for name, define := range map[string]func(){
 		"Define": func() { job.Define[report]("tags.report") },

@@ -160,7 +160,7 @@ type (
 		Share  int `json:"amount's"` //lint:ignore SA5008 the invalid tag is the subject
 	}
 	formatTag struct {
-		Day time.Time `json:"day,format:DateOnly"` //lint:ignore SA5008 the invalid tag is the subject
+		Day time.Time `json:"day,format:DateOnly"`
 	}
 )
 
