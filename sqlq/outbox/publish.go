@@ -69,6 +69,7 @@ func (s *session) publish(ctx context.Context, records []*record) []*record {
 	added := make([]*dispatch.Record, len(records))
 	for i, r := range records {
 		r.entry = dispatch.Record{ID: r.idText, Key: r.message.Key, To: r.message.To, Size: r.size, Value: r}
+		r.oneAttempt = hasOneAttempt(&r.message)
 		added[i] = &r.entry
 	}
 	var batch *dispatch.Batch

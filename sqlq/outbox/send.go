@@ -32,6 +32,7 @@ type record struct {
 	marked     bool
 	size       int64 // of its body, in bytes
 	message    settle.Message
+	oneAttempt bool  // of message; it is read before the publish, because the publisher may keep the headers
 	unreadable error // why it cannot be read
 
 	rejection error // of its mark, by the database

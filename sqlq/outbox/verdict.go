@@ -50,7 +50,7 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 		switch v := entry.Verdict; v.Action {
 		case dispatch.Sent:
 			r.verdict = settle.Verdict{Action: settle.ActionAck}
-			if s.Done == OnMark && !hasOneAttempt(&r.message) {
+			if s.Done == OnMark && !r.oneAttempt {
 				r.verdict = settle.Verdict{Action: settle.ActionRetry, Delay: s.pause(r.d.Attempt)}
 			}
 		case dispatch.DeadLetter:
