@@ -45,7 +45,7 @@ soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak kafka
 
 # The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
 ALL_PKGS = ./internal/e2e/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./kafka ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
-	./job ./settletest ./internal/e2e/programs ./internal/symptom ./internal/e2e/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
+	./job ./settletest ./internal/e2e/programs ./internal/ops/symptom ./internal/e2e/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq/internal/integration ./settleui work
 
 ifneq ($(filter-out $(BACKENDS),$(BACKEND))$(word 2,$(BACKEND)),)
 $(error unknown BACKEND "$(BACKEND)"; use one of: $(BACKENDS))

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/util/backoff"
 )
 
 // Breaker is a circuit breaker. It pauses a subscription after consecutive failures, so that

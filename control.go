@@ -5,15 +5,15 @@ import (
 	"errors"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // Control pauses and limits subscriptions across processes. Set [Runtime].Control to the result of
 // control.New in package sqlq/control, which is the only implementation.
 type Control interface {
 	// Join is called by Run for each subscription.
-	Join(ctx context.Context, m gate.Member[*Delivery]) (gate.Gate[*Delivery], error)
+	Join(ctx context.Context, m hook.GateMember[*Delivery]) (hook.Gate[*Delivery], error)
 	// ReportRuntime is called once rt has started, with the context of Run. It reports the symptoms and
 	// services of rt to other processes until stop is called.
 	ReportRuntime(ctx context.Context, rt *Runtime) (stop func())
@@ -33,7 +33,7 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 	if control == nil {
 		return nil
 	}
-	member := gate.Member[*Delivery]{
+	member := hook.GateMember[*Delivery]{
 		Queue: sub.place.ControlName(), Workers: sub.reg.Workers, Batch: sub.reg.Batch, Logger: sub.logger,
 		Pause:    sub.pause.setShared,
 		Throttle: sub.intake.setThrottle,
@@ -66,7 +66,7 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 	}
 }
 
-// load implements [gate.Member].Load.
+// load implements [hook.GateMember].Load.
 func (sub *Subscription) load() (busy int, breaker bool) {
 	for _, w := range sub.workers {
 		if w.owner.Load() != ownerNone {
@@ -82,7 +82,7 @@ func (sub *Subscription) load() (busy int, breaker bool) {
 func (sub *Subscription) countSettled(d *Delivery, err error) {
 	if sub.gate != nil {
 		s := &d.state
-		sub.gate.Count(gate.Settled{Type: d.Type, Action: uint8(d.countedAction()), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
+		sub.gate.Count(hook.Settled{Type: d.Type, Action: uint8(d.countedAction()), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
 	}
 }
 
@@ -93,13 +93,13 @@ func (s *session) describeToGate() {
 	}
 	t := &s.traits
 	lanes := s.sub.lanes.key != nil
-	described := gate.Session{
+	described := hook.GateSession{
 		Ordered:   lanes || t.Sequential && s.sub.reg.Workers == 1 || t.Ordered && (t.Sequential || !t.Snoozes),
 		Impatient: t.BlocksWriters,
 	}
 	// Skipping one message of a lane would let the next overtake it.
 	if exclude := t.Exclude; exclude != nil && t.Snoozes && (!described.Ordered || described.Impatient) {
-		described.Exclude = func(all []gate.Exclusion) {
+		described.Exclude = func(all []hook.Exclusion) {
 			public := make([]Exclusion, len(all))
 			for i, e := range all {
 				public[i] = Exclusion(e)

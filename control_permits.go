@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file acquires and releases the permits of Runtime.Control around each handler call.
@@ -49,10 +49,10 @@ func (w *worker) admit(from, to int) {
 		d := w.requests[n]
 		r := &w.results[at[n]]
 		switch s := d.state.sess; answer.Kind {
-		case gate.Abandoned:
+		case hook.Abandoned:
 			r.decision = decision{verdict: Verdict{Action: ActionRelease}}
 			r.denied = true
-		case gate.Deferred:
+		case hook.Deferred:
 			limited := Verdict{Action: ActionRelease, Cause: ErrLimited}
 			r.decision = postpone(limited, answer.Delay, d.age(), s.traits)
 			r.denied = true

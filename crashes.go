@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file implements Options.MaxCrashes. A dying process can record nothing, so a worker stores a
@@ -99,18 +99,18 @@ func (o *Options) checkMaxCrashes(invalid func(setting, reason, fix string)) {
 	switch {
 	case o.MaxCrashes <= 0:
 	case o.MaxCrashes > maxCrashLimit:
-		invalid(settingname.MaxCrashes, fmt.Sprintf("%d is too large", o.MaxCrashes), fmt.Sprintf("use at most %d", maxCrashLimit))
+		invalid(hook.SettingMaxCrashes, fmt.Sprintf("%d is too large", o.MaxCrashes), fmt.Sprintf("use at most %d", maxCrashLimit))
 	case o.DeadLetter == "" && !o.noDeadLetter:
-		invalid(settingname.MaxCrashes, "it is set without a dead-letter queue", "set DeadLetter to a queue or to settle.NoDeadLetter, or remove MaxCrashes")
+		invalid(hook.SettingMaxCrashes, "it is set without a dead-letter queue", "set DeadLetter to a queue or to settle.NoDeadLetter, or remove MaxCrashes")
 	case o.Lane != nil:
-		invalid(settingname.MaxCrashes, "a suspect that waits for its turn would lose its position in its Lane",
+		invalid(hook.SettingMaxCrashes, "a suspect that waits for its turn would lose its position in its Lane",
 			"replace Lane with a FIFO queue table or Kafka's OrderByKey, or remove MaxCrashes")
 	}
 }
 
 // checkMaxCrashes returns a ConfigError if the session cannot support Options.MaxCrashes.
 func (s *session) checkMaxCrashes() error {
-	invalid := &ConfigError{Source: s.sub.name, Setting: settingname.MaxCrashes}
+	invalid := &ConfigError{Source: s.sub.name, Setting: hook.SettingMaxCrashes}
 	switch {
 	case s.sub.reg.MaxCrashes == 0:
 		return nil

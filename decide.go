@@ -6,8 +6,8 @@ import (
 	"math"
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/record"
+	"github.com/settlemq/settle/internal/util/backoff"
 )
 
 // This file converts a handler's outcome to a verdict. It applies the attempt limit, chooses the

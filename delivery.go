@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Delivery is one delivery of a message to this process. The source sets the exported fields, and
@@ -121,10 +121,10 @@ type deliveryState struct {
 	// observerCtx is the context that the observer returned, or nil. handlerCtx.mu guards it until
 	// the handler returns.
 	observerCtx    context.Context
-	next           *Delivery                    // the next delivery of a Whole group
-	permitWaiter   chan<- struct{}              // see keepPermits; usually nil
-	policy         atomic.Pointer[typed.Policy] // nil unless this is a typed job
-	lane           *lane                        // nil without a lane
+	next           *Delivery                      // the next delivery of a Whole group
+	permitWaiter   chan<- struct{}                // see keepPermits; usually nil
+	policy         atomic.Pointer[hook.JobPolicy] // nil unless this is a typed job
+	lane           *lane                          // nil without a lane
 	verdict        Verdict
 	duration       time.Duration // the handler's run time; zero without an observer or Runtime.Control
 	settleFailures int32

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/settlemq/settle/internal/overtime"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // lazyContext is a context that allocates only when it is used. It creates a real context on the
@@ -63,7 +63,7 @@ func (c *lazyContext) init(parent *sessionContext, timeout time.Duration) {
 	}
 }
 
-// Takes implements [overtime.Handler]. It records a deadline that only the drain needs to know. The
+// Takes implements [hook.TimedHandler]. It records a deadline that only the drain needs to know. The
 // deadline is stored as a negative number and does not cancel this context.
 func (c *lazyContext) Takes(timeout time.Duration) {
 	if timeout > 0 {
@@ -72,7 +72,7 @@ func (c *lazyContext) Takes(timeout time.Duration) {
 	c.deadline.Store(int64(timeout))
 }
 
-// Retime implements [overtime.Handler].
+// Retime implements [hook.TimedHandler].
 func (c *lazyContext) Retime(timeout time.Duration) (untimed context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -192,7 +192,7 @@ func (c *lazyContext) Err() error { return c.materialize().Err() }
 // for which the parent returns itself. Other keys, such as that of a tenant or a logger, create no
 // real context.
 func (c *lazyContext) Value(key any) any {
-	if key == overtime.Key {
+	if key == hook.TimedHandlerKey {
 		return c
 	}
 	if value := c.parent.Value(key); value != c.parent.Context {

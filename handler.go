@@ -5,8 +5,7 @@ import (
 	"fmt"
 	"reflect"
 
-	"github.com/settlemq/settle/internal/body"
-	"github.com/settlemq/settle/internal/exactjson"
+	"github.com/settlemq/settle/internal/format/jsonvalue"
 )
 
 // Handler processes one delivery and returns its outcome. Up to Options.Workers calls run
@@ -29,7 +28,7 @@ type BatchHandler func(ctx context.Context, batch []*Delivery) []Outcome
 
 // MaxDecompressedSize is the largest body, in bytes, that [JSON] decompresses. A message whose
 // decompressed body is larger is dead-lettered.
-const MaxDecompressedSize = body.MaxDecompressedSize
+const MaxDecompressedSize = jsonvalue.MaxDecompressedSize
 
 // JSON returns a Handler that decodes the body into a T and calls handle. Unknown fields are
 // ignored. A byte order mark is accepted, and gzip and deflate bodies are decompressed up to
@@ -41,12 +40,12 @@ func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Han
 	if handle == nil {
 		return nil
 	}
-	if err := exactjson.CheckTags(reflect.TypeFor[T]()); err != nil {
+	if err := jsonvalue.CheckTags(reflect.TypeFor[T]()); err != nil {
 		panic(&ConfigError{Source: "settle.JSON", Setting: "T", Reason: "the type cannot be decoded", Fix: "correct the tag", Err: err})
 	}
 	return func(ctx context.Context, d *Delivery) Outcome {
 		var v T
-		if err := body.Unmarshal(d.Body, d.ContentEncoding, &v); err != nil {
+		if err := jsonvalue.Unmarshal(d.Body, d.ContentEncoding, &v); err != nil {
 			return DeadLetter(fmt.Errorf("settle: cannot decode the body as JSON into %T: %w", v, err))
 		}
 		return handle(ctx, v, d)

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/exactjson"
+	"github.com/settlemq/settle/internal/format/jsonvalue"
 )
 
 // Message is the input of a [Publisher]. All fields are optional. A publisher returns a permanent
@@ -140,7 +140,7 @@ type Publisher interface {
 // application/json. It returns a permanent error if v cannot be encoded, or if JSON would omit a part
 // of it, such as an unexported field that is set and not tagged `json:"-"`. [JSON] creates the matching handler.
 func PublishJSON(ctx context.Context, to Publisher, v any, m Message) error {
-	body, err := exactjson.MarshalOneWay(v)
+	body, err := jsonvalue.MarshalOneWay(v)
 	if err != nil {
 		return Permanent(fmt.Errorf("settle: cannot encode %T as JSON: %w", v, err))
 	}

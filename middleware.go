@@ -7,7 +7,7 @@ import (
 	"reflect"
 	"sync/atomic"
 
-	"github.com/settlemq/settle/internal/dryrun"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Middleware wraps a Handler, for example to add tracing, logging or deduplication.
@@ -40,14 +40,14 @@ type PublishMiddleware func(next PublishFunc) PublishFunc
 //
 // If the middleware passes the messages to another publisher, with a context that has the values of
 // ctx, that call stores nothing and returns nil. Messages of other types are published as usual.
-func IsDryRun(ctx context.Context) bool { return dryrun.Is(ctx) }
+func IsDryRun(ctx context.Context) bool { return hook.IsDryRun(ctx) }
 
 var errMixedDryRun = Permanent(errors.New("settle: a PublishMiddleware published the completion jobs of a dry run together with other messages, so none was stored; skip the dry run with settle.IsDryRun"))
 
 // withholdDryRun reports whether msgs must not be published, because they include a message of the dry
 // run that ctx belongs to. err is then the result of the publish.
 func withholdDryRun(ctx context.Context, msgs []Message) (withhold bool, err error) {
-	run := dryrun.From(ctx)
+	run := hook.DryRunFrom(ctx)
 	if run == nil {
 		return false, nil
 	}

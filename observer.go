@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // Observer receives the runtime's events. Its methods are called concurrently on the runtime's

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/record"
 )
 
 // This file makes an attempt limit of 1 mean one start. On every source, the process dead-letters a message

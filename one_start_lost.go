@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/record"
 )
 
 // This file covers a message that starts only once, and whose run could not be settled on a source without

@@ -7,8 +7,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/settlemq/settle/internal/preset"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Options configures one subscription. The zero value of each field selects its default. Run
@@ -149,8 +148,8 @@ const (
 	defaultBatchSize    = 16
 	defaultMaxParked    = 1000
 	maxInFlight         = 1 << 20 // the upper limit of Workers, Prefetch and BatchSize
-	defaultDrainTimeout = preset.DrainTimeout
-	defaultStartTimeout = preset.StartTimeout
+	defaultDrainTimeout = hook.DefaultDrainTimeout
+	defaultStartTimeout = hook.DefaultStartTimeout
 )
 
 // check returns a ConfigError for each invalid option.
@@ -166,7 +165,7 @@ func (o *Options) check(source string, batch bool) []error {
 		{"Workers", int64(o.Workers)},
 		{"Prefetch", int64(o.Prefetch)},
 		{"MaxAttempts", int64(o.MaxAttempts)},
-		{settingname.MaxCrashes, int64(o.MaxCrashes)},
+		{hook.SettingMaxCrashes, int64(o.MaxCrashes)},
 		{"MaxParked", int64(o.MaxParked)},
 		{"Timeout", int64(o.Timeout)},
 		{"BatchSize", int64(o.BatchSize)},

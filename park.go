@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/util/backoff"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 // This file parks a delivery whose settlement the server rejects with a RefusedError. The settlement

@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/runctx"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/logs"
 )
 
 // This file has the Runtime. It runs subscriptions and services, and adds and removes them while it
@@ -245,13 +245,13 @@ func (rt *Runtime) Shutdown(ctx context.Context) error {
 }
 
 // values returns the values of the context of Run, or none before Run is called.
-func (rt *Runtime) values() runctx.Values {
+func (rt *Runtime) values() hook.RunValues {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	if rt.execution == nil {
-		return runctx.Values{}
+		return hook.RunValues{}
 	}
-	return runctx.Of(rt.execution.ctx)
+	return hook.RunValuesOf(rt.execution.ctx)
 }
 
 // init creates the state that Run and Shutdown share. The caller holds mu.
@@ -435,7 +435,7 @@ func (e *execution) awaitStart(ctx context.Context) bool {
 
 // prepare readies a valid subscription for its first session.
 func (e *execution) prepare(sub *Subscription) error {
-	sub.values = runctx.Of(e.ctx)
+	sub.values = hook.RunValuesOf(e.ctx)
 	sub.options.Middleware = slices.Concat(e.middleware, sub.options.Middleware)
 	sub.options.BatchMiddleware = slices.Concat(e.batchMiddleware, sub.options.BatchMiddleware)
 	return sub.prepare(e.observers, e.logger, e.failFast)

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // Service is background work that starts and stops with a [Runtime], such as an outbox relay or a

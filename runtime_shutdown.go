@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
 )
 
 // This file logs what a slow shutdown is waiting for.

@@ -9,16 +9,16 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/record"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/format/record"
+	"github.com/settlemq/settle/internal/ops/countcache"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // This file watches for work that is due and does not complete, or keeps failing. It passes what the
-// runtime sees to package internal/symptom, which has the rules, and logs the findings.
+// runtime sees to package internal/ops/symptom, which has the rules, and logs the findings.
 
 // Attention sets when a [Symptom] is reported. A zero field of Options.Attention takes its value from
 // Runtime.Attention, and then the default. It never affects how messages are handled.

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file has the session, which wraps one Consumer. It starts its extra goroutines on demand and

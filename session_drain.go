@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
 )
 
 // This file implements the drain: the graceful shutdown of subscriptions and their sessions. The

@@ -13,13 +13,10 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/preset"
-	"github.com/settlemq/settle/internal/runctx"
-	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file runs a subscription, and opens its sessions: at the start, and after a loss or a pause.
@@ -33,7 +30,7 @@ type Subscription struct {
 	server  Server
 	isBatch bool // registered by HandleBatch
 	options Options
-	routes  typed.Routes // of the handler, before middleware wraps it
+	routes  hook.Routes // of the handler, before middleware wraps it
 	pause   pauseSwitch
 	breaker breaker
 	done    chan struct{} // closed when the subscription has ended
@@ -49,10 +46,10 @@ type Subscription struct {
 	handler  Handler      // nil if batch is set
 	batch    BatchHandler // nil if handler is set
 	observer Observer
-	retries  preset.RetryObserver[*Delivery] // nil outside an app
+	retries  hook.RetryObserver[*Delivery] // nil outside an app
 	logger   *slog.Logger
-	failFast bool          // Runtime.FailFast
-	values   runctx.Values // of Run, for handlers and for calls into the source
+	failFast bool           // Runtime.FailFast
+	values   hook.RunValues // of Run, for handlers and for calls into the source
 
 	intake intake
 	lanes  lanes
@@ -78,7 +75,7 @@ type Subscription struct {
 
 	mu        sync.Mutex // guards options.DeadLetter and the fields below
 	logged    map[string]bool
-	gate      gate.Gate[*Delivery] // nil without Runtime.Control; set before the first session
+	gate      hook.Gate[*Delivery] // nil without Runtime.Control; set before the first session
 	status    Status               // without the counts
 	events    map[string]int64     // settlements by custom event name
 	session   *session             // the open session, or nil
@@ -92,9 +89,9 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 	sub.removal = newRemoval()
 	sub.opened = make(chan struct{})
 	sub.unlisted = make(chan struct{})
-	sub.routes = typed.RoutesOf(handler)
+	sub.routes = hook.RoutesOf(handler)
 	if !isNil(source) {
-		if replacing, ok := source.(interface{ JobRoutes() typed.Routes }); ok {
+		if replacing, ok := source.(interface{ JobRoutes() hook.Routes }); ok {
 			sub.routes = replacing.JobRoutes()
 		}
 		// Cached, because a source may compute them.
@@ -386,7 +383,7 @@ func openBounded(ctx context.Context, source Source, r Registration) (Consumer, 
 	}
 	go func() {
 		if o := <-result; o.err == nil {
-			late, cancel := context.WithTimeout(runctx.Of(ctx), closeTimeout)
+			late, cancel := context.WithTimeout(hook.RunValuesOf(ctx), closeTimeout)
 			defer cancel()
 			_ = o.c.Close(late)
 		}

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // intake is the queue in which the deliveries of a subscription wait for a worker. It also enforces
@@ -70,12 +70,12 @@ func (q *intake) setExcess(n int) {
 	q.mu.Unlock()
 }
 
-// setThrottle implements [gate.Member].Throttle.
+// setThrottle implements [hook.GateMember].Throttle.
 func (q *intake) setThrottle(n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.throttle = n
-	q.throttled = n != gate.NoThrottle
+	q.throttled = n != hook.NoThrottle
 	q.limitChanged()
 }
 

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file applies the job types' attempt limits and timeouts where they exceed those of Options. A
@@ -49,7 +49,7 @@ func (d *Delivery) AttemptLimit() int {
 
 // SetJobPolicy attaches the retry policy of the delivery's job type, so that it also applies if the handler
 // panics or middleware replaces the outcome. Only package job calls it.
-func (d *Delivery) SetJobPolicy(p *typed.Policy) { d.state.policy.Store(p) }
+func (d *Delivery) SetJobPolicy(p *hook.JobPolicy) { d.state.policy.Store(p) }
 
 // attemptLimit returns Options.MaxAttempts, or the higher limit of the job type of d. 0 means none.
 func (sub *Subscription) attemptLimit(d *Delivery) int {
@@ -68,7 +68,7 @@ func (sub *Subscription) attemptLimit(d *Delivery) int {
 func (sub *Subscription) expectedAttemptLimit(d *Delivery) (limit int, known bool) {
 	ofType := sub.routes.Limits(d.Type)
 	limit = cmp.Or(ofType.MaxAttempts, sub.options.MaxAttempts)
-	if text := d.Headers.Get(typed.HeaderAttemptLimit); text != "" {
+	if text := d.Headers.Get(hook.HeaderAttemptLimit); text != "" {
 		if own, err := strconv.Atoi(text); err == nil && own > 0 {
 			limit = min(own, cmp.Or(sub.attemptLimit(d), own))
 		}

@@ -3,7 +3,7 @@ package settle
 import (
 	"errors"
 
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file leaves out a default that the source rejects. Neither the app nor the runtime can decide that
@@ -22,7 +22,7 @@ func (sub *Subscription) leaveOutMaxCrashes(err error) bool {
 		return false
 	}
 	config, ok := errors.AsType[*ConfigError](err)
-	if !ok || config.Transient || config.Err != nil || config.Setting != settingname.MaxCrashes {
+	if !ok || config.Transient || config.Err != nil || config.Setting != hook.SettingMaxCrashes {
 		return false
 	}
 	sub.reg.MaxCrashes = 0

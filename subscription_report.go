@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file reports a source's notices and all settlements to the observers and the log.
@@ -145,9 +145,9 @@ func (sub *Subscription) firstTime(key string) bool {
 }
 
 // retryObserverAmong returns the app's observer, or nil.
-func retryObserverAmong(observers []Observer) preset.RetryObserver[*Delivery] {
+func retryObserverAmong(observers []Observer) hook.RetryObserver[*Delivery] {
 	for _, o := range observers {
-		if retries, ok := o.(preset.RetryObserver[*Delivery]); ok {
+		if retries, ok := o.(hook.RetryObserver[*Delivery]); ok {
 			return retries
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
 )
 
 // State is the connection state of a subscription.

@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/record"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/record"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // worker calls the handler. A subscription has Options.Workers of them for its whole life, across
@@ -28,7 +28,7 @@ type worker struct {
 	isTrial    bool        // the active delivery is a trial of the breaker
 	breakerErr error       // set if an active delivery opened the breaker
 
-	pass     gate.Pass[*Delivery] // nil without Runtime.Control
+	pass     hook.Pass[*Delivery] // nil without Runtime.Control
 	requests []*Delivery          // the buffer of admit
 
 	calling atomic.Pointer[Delivery] // the first delivery of the running handler call, or nil

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/logs"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -91,5 +91,5 @@ func (s *batchService) serveIfPossible(ctx context.Context, batches *batch.Batch
 // isRejectedLogin reports whether the server has rejected a connection, and not a statement.
 func isRejectedLogin(db *engine.Database, err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return ok && config.Setting == settingname.Database && config.Err != nil && !db.Answered(err)
+	return ok && config.Setting == hook.SettingDatabase && config.Err != nil && !db.Answered(err)
 }

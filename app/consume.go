@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/inbox"
 )
 
@@ -98,7 +98,7 @@ func (b *Base) subscribe(s *settings, handler any, register registerFunc) *settl
 		}
 		b.ownTable.warnOfMissingRetention(sub)
 		b.logSettings(s, notIsolated)
-		b.warnOfLongTimeouts(s, typed.RoutesOf(handler))
+		b.warnOfLongTimeouts(s, hook.RoutesOf(handler))
 	})
 	return sub
 }

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/preset"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/throttle"
 	"github.com/settlemq/settle/job"
 )
 
@@ -51,9 +51,9 @@ func (*failureObserver) Received(ctx context.Context, _ *settle.Delivery) contex
 // Noticed implements settle.Observer.
 func (*failureObserver) Noticed(settle.Notice) {}
 
-var _ preset.RetryObserver[*settle.Delivery] = (*failureObserver)(nil)
+var _ hook.RetryObserver[*settle.Delivery] = (*failureObserver)(nil)
 
-// Retrying implements [preset.RetryObserver].
+// Retrying implements [hook.RetryObserver].
 func (o *failureObserver) Retrying(ctx context.Context, d *settle.Delivery, cause error, delay time.Duration) {
 	f := newFailure(d, cause)
 	if f.Stack == nil { // the runtime warns of panics

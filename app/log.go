@@ -6,15 +6,14 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/preset"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // farBeyondDrain is the multiple of DrainTimeout above which a timeout causes a warning.
 const farBeyondDrain = 4
 
 func (b *Base) drainTimeout() time.Duration {
-	return cmp.Or(b.Runtime.DrainTimeout, preset.DrainTimeout)
+	return cmp.Or(b.Runtime.DrainTimeout, hook.DefaultDrainTimeout)
 }
 
 // logSettings logs the effective settings of a queue. notIsolated is why MaxCrashes was left out, or nil.
@@ -50,7 +49,7 @@ func describe[T int | time.Duration](limit T) string {
 
 // warnOfLongTimeouts warns once of each queue and job type that expects to run far longer than a
 // shutdown allows.
-func (b *Base) warnOfLongTimeouts(s *settings, routes typed.Routes) {
+func (b *Base) warnOfLongTimeouts(s *settings, routes hook.Routes) {
 	timeouts := make(map[string]time.Duration)
 	if routes.Timeouts != nil {
 		timeouts = routes.Timeouts()

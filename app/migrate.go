@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/logs"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -34,7 +34,7 @@ func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
 	ctx = logs.With(ctx, a.Runtime.Logger)
 	db := a.db.Database()
 	sets := slices.Concat(a.Migrations(), more, a.storeMigrations())
-	timeout := cmp.Or(a.Runtime.StartTimeout, preset.StartTimeout)
+	timeout := cmp.Or(a.Runtime.StartTimeout, hook.DefaultStartTimeout)
 	var deadline time.Time // of the retries; an index build can take longer
 	retry := outage.Retry{
 		Pause: func(try int) time.Duration { return min(time.Until(deadline), migrateBackoff.Delay(try)) },

@@ -7,10 +7,9 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/preset"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // Prepare creates what a broker needs to keep the jobs that are enqueued to source, even if no consumer
@@ -25,7 +24,7 @@ import (
 // no permission to create them. Like Run, it waits up to Runtime.StartTimeout for an unavailable broker.
 // A wrong setting, such as the password, fails immediately.
 func (b *Base) Prepare(ctx context.Context, source settle.Source, options ...Option) error {
-	jobs, ok := source.(brokerjobs.Source)
+	jobs, ok := source.(backend.JobSource)
 	if !ok {
 		return &settle.ConfigError{
 			Source: "app", Setting: "Source", Reason: fmt.Sprintf("%T cannot be prepared", source),
@@ -50,7 +49,7 @@ func (b *Base) Prepare(ctx context.Context, source settle.Source, options ...Opt
 
 // noteConsumer records the settings of a broker's consumer for Prepare.
 func (b *Base) noteConsumer(source settle.Source, s *settings) {
-	if _, ok := source.(brokerjobs.Source); ok {
+	if _, ok := source.(backend.JobSource); ok {
 		b.consumers.Store(source.Place(), s)
 	}
 }
@@ -70,12 +69,12 @@ func (b *Base) consumerSettings(source settle.Source, options []Option) (*settin
 // rejectsMaxCrashes reports whether err means that the source's settings exclude crash isolation.
 func rejectsMaxCrashes(err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return ok && config.Setting == settingname.MaxCrashes && config.Err == nil
+	return ok && config.Setting == hook.SettingMaxCrashes && config.Err == nil
 }
 
 // prepare calls the source's Prepare until the broker is available.
-func (b *Base) prepare(ctx context.Context, source brokerjobs.Source, o settle.Options) error {
-	timeout := cmp.Or(b.Runtime.StartTimeout, preset.StartTimeout)
+func (b *Base) prepare(ctx context.Context, source backend.JobSource, o settle.Options) error {
+	timeout := cmp.Or(b.Runtime.StartTimeout, hook.DefaultStartTimeout)
 	starting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var cause error // of the last complete try; a later error may only be the timeout

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/util/panics"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 const (

@@ -42,7 +42,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
 )
 
 // ErrMayLoseData reports that an operation was not started, because the server could lose or

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
 )
 
 // Page is the result of [Search].

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
 )
 
 // ErrNotFound reports that no dead letter has the requested ID. It may have been redriven or deleted.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/settlemem"
 )
@@ -103,7 +103,7 @@ func effectiveSettings(t *testing.T, rt *settle.Runtime, sub *settle.Subscriptio
 	s.set("Runtime.StartTimeout", privateField(t, rt, "execution", "startTimeout"))
 	s.set("Runtime.Attention", privateField(t, rt, "execution", "attention"))
 	if rt.DrainTimeout == 0 {
-		s["Runtime.DrainTimeout"] = preset.DrainTimeout.String()
+		s["Runtime.DrainTimeout"] = hook.DefaultDrainTimeout.String()
 	}
 	noJitter := settle.Backoff{Min: time.Hour, Factor: privateField(t, sub, "reg", "Backoff", "Factor").Float()}
 	s["Backoff.Factor"] = fmt.Sprint(noJitter.Delay(2).Seconds() / noJitter.Delay(1).Seconds())

@@ -1,10 +1,10 @@
 package job
 
-import "github.com/settlemq/settle/internal/runctx"
+import "github.com/settlemq/settle/internal/hook"
 
 // This file hides a running job from the handlers of a runtime that the job starts.
 
-var _, _, _ runctx.CallKey = executionKey{}, runningStepKey{}, deliveryKey{}
+var _, _, _ hook.CallKey = executionKey{}, runningStepKey{}, deliveryKey{}
 
 func (executionKey) BelongsToCall()   {}
 func (deliveryKey) BelongsToCall()    {}

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/jobkey"
-	"github.com/settlemq/settle/internal/periodic"
+	"github.com/settlemq/settle/internal/format/jobkey"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -101,7 +101,7 @@ func (t *Type[T]) Message(args T, options ...Option) (m settle.Message, err erro
 // message builds a job that is due at from, unless an option delays it.
 func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Message, err error) {
 	m = settle.Message{Type: t.name, ContentType: t.contentType}
-	if m.Body, err = t.encode(args); err != nil && !periodic.IsSample(from) { // a sample's zero T may be invalid
+	if m.Body, err = t.encode(args); err != nil && !hook.IsSampleTime(from) { // a sample's zero T may be invalid
 		return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: cannot encode %T: %w", t.name, args, err))
 	}
 	if err := applyOptions(&m, from, t.defaults, options); err != nil {
@@ -121,7 +121,7 @@ func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Me
 func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at time.Time) settle.Message {
 	return func(at time.Time) settle.Message {
 		var v T
-		if args != nil && !periodic.IsSample(at) {
+		if args != nil && !hook.IsSampleTime(at) {
 			v = args(at)
 		}
 		m, err := t.message(v, at, options)

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/record"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/record"
+	"github.com/settlemq/settle/internal/format/steplog"
 )
 
 var (

@@ -68,12 +68,10 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/body"
-	"github.com/settlemq/settle/internal/exactjson"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/periodic"
-	"github.com/settlemq/settle/internal/throttle"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/format/jsonvalue"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/panics"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 // Type is a job type whose arguments are a T. Create it with [Define]. It is safe for concurrent
@@ -103,7 +101,7 @@ type Codec[T any] struct {
 // Arguments that JSON would not restore, such as an unexported field that is set, fail the enqueue with a
 // permanent [ErrDataLoss]. To omit a field, tag it `json:"-"`.
 func Define[T any](name string, settings ...Setting) *Type[T] {
-	if err := exactjson.CheckTags(reflect.TypeFor[T]()); err != nil {
+	if err := jsonvalue.CheckTags(reflect.TypeFor[T]()); err != nil {
 		reject(name, "arguments", err.Error(), "for another encoding, use DefineWith")
 	}
 	return &Type[T]{
@@ -111,7 +109,7 @@ func Define[T any](name string, settings ...Setting) *Type[T] {
 		contentType: "application/json",
 		encode:      encodeArguments[T],
 		decode: func(d *settle.Delivery) (v T, err error) {
-			err = body.Unmarshal(d.Body, d.ContentEncoding, &v)
+			err = jsonvalue.Unmarshal(d.Body, d.ContentEncoding, &v)
 			return v, err
 		},
 	}
@@ -159,7 +157,7 @@ type policy struct {
 }
 
 // destination keeps the embedded field unexported.
-type destination = typed.Destination
+type destination = hook.Destination
 
 // Timeout cancels the handler's context after d, with the cause [settle.ErrTimeout]. It replaces
 // Options.Timeout for this type, also in a [TxRouter]. Run fails if the source cannot allow that long. For
@@ -215,8 +213,8 @@ func newPolicy(name string, settings []Setting) policy {
 	for _, n := range p.names() {
 		defined.Store(n, nil)
 	}
-	periodic.SetFormerNames(p.name, p.former)
-	p.destination = typed.NewDestination(p.defaultQueue)
+	hook.SetFormerNames(p.name, p.former)
+	p.destination = hook.NewDestination(p.defaultQueue)
 	return p
 }
 

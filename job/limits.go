@@ -8,8 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/overtime"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file has the attempt limit and the timeout of a job: its own, or else those of its type.
@@ -21,7 +20,7 @@ func AttemptLimit(n int) Option {
 	if n <= 0 {
 		return invalid(fmt.Errorf("AttemptLimit: %d is not positive; pass 1 for a job without retries", n))
 	}
-	return Header(typed.HeaderAttemptLimit, strconv.Itoa(n))
+	return Header(hook.HeaderAttemptLimit, strconv.Itoa(n))
 }
 
 // TimeLimit sets the timeout of each attempt of this job. It replaces the type's [Timeout]. In a
@@ -31,11 +30,11 @@ func TimeLimit(d time.Duration) Option {
 	if d <= 0 {
 		return invalid(fmt.Errorf("TimeLimit: %v is not positive; pass a timeout, or remove the option", d))
 	}
-	return Header(typed.HeaderTimeLimit, d.String())
+	return Header(hook.HeaderTimeLimit, d.String())
 }
 
-func (r *route) limits() typed.Limits {
-	return typed.Limits{MaxAttempts: r.maxAttempts, Timeout: r.timeout}
+func (r *route) limits() hook.JobLimits {
+	return hook.JobLimits{MaxAttempts: r.maxAttempts, Timeout: r.timeout}
 }
 
 // ownLimit returns the limit in a header of d, or zero if it is absent or invalid.
@@ -57,7 +56,7 @@ func ownLimit[N int | time.Duration](r *route, d *settle.Delivery, header string
 // limitAttempts marks the last attempt of d as final. It returns the limit that applies to d, or 0.
 func (r *route) limitAttempts(d *settle.Delivery) int {
 	most := d.AttemptLimit() // the highest that the worker's code allows
-	limit := cmp.Or(ownLimit(r, d, typed.HeaderAttemptLimit, strconv.Atoi), r.maxAttempts, most)
+	limit := cmp.Or(ownLimit(r, d, hook.HeaderAttemptLimit, strconv.Atoi), r.maxAttempts, most)
 	switch {
 	case limit == 0:
 		return 0
@@ -82,12 +81,12 @@ func (r *route) limitAttempts(d *settle.Delivery) int {
 
 // limitTime applies the timeout of d, if it has one, and warns if an earlier deadline cuts it short.
 func (r *route) limitTime(ctx context.Context, d *settle.Delivery, inTx bool) (context.Context, context.CancelFunc) {
-	own := ownLimit(r, d, typed.HeaderTimeLimit, time.ParseDuration)
+	own := ownLimit(r, d, hook.HeaderTimeLimit, time.ParseDuration)
 	timeout := cmp.Or(own, r.timeout)
 	if timeout == 0 {
 		return ctx, func() {}
 	}
-	withTimeout := overtime.Replace
+	withTimeout := hook.ReplaceTimeout
 	if inTx {
 		withTimeout = context.WithTimeoutCause
 	}

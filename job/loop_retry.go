@@ -1,6 +1,6 @@
 package job
 
-import "github.com/settlemq/settle/internal/steplog"
+import "github.com/settlemq/settle/internal/format/steplog"
 
 // This file detects a mistake in the function of a [Loop]: it ignores the error of a step, and calls that
 // step again in the next iteration. Each iteration gives its steps new idempotency keys, so an external

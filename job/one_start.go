@@ -6,8 +6,8 @@ import (
 	"maps"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/record"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/format/record"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file makes a job's attempt limit of 1 mean one start. The runtime dead-letters a run that it has to
@@ -31,12 +31,12 @@ func (r *route) startOnce(d *settle.Delivery) error {
 // markOneAttempt shows the relay of an outbox that the type of m allows one attempt, so that it does not
 // resend the job. A job's own limit is in a header already.
 func (p *policy) markOneAttempt(m *settle.Message) {
-	if p.maxAttempts != 1 || m.Headers.Get(typed.HeaderAttemptLimit) != "" {
+	if p.maxAttempts != 1 || m.Headers.Get(hook.HeaderAttemptLimit) != "" {
 		return
 	}
 	headers := make(settle.Headers, len(m.Headers)+1) // a custom option may have set a shared map
 	maps.Copy(headers, m.Headers)
-	headers[typed.HeaderOneAttempt] = m.Type
+	headers[hook.HeaderOneAttempt] = m.Type
 	m.Headers = headers
 }
 

@@ -6,9 +6,8 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/body"
-	"github.com/settlemq/settle/internal/exactjson"
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/jsonvalue"
+	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -48,7 +47,7 @@ func SetResult(ctx context.Context, result any) error {
 	if err != nil {
 		return settle.Permanent(fmt.Errorf("job: setting the result: %w", err))
 	}
-	encoded, err := exactjson.MarshalOneWay(result)
+	encoded, err := jsonvalue.MarshalOneWay(result)
 	if err == nil {
 		err = x.setResult(ctx, encoded)
 	}
@@ -136,7 +135,7 @@ func readResult[R any](ctx context.Context, queue sqlq.Queue, id string, get get
 	case len(stored) == 0:
 		err = ErrNoResult
 	default:
-		if err = settle.Permanent(exactjson.CheckNumbers[R](stored)); err == nil {
+		if err = settle.Permanent(jsonvalue.CheckNumbers[R](stored)); err == nil {
 			result, err = decode[R](stored)
 		}
 	}
@@ -172,7 +171,7 @@ func storedResult(ctx context.Context, queue sqlq.Queue, id string, get getFunc)
 // decode returns the zero V if the JSON does not fit.
 func decode[V any](encoded []byte) (V, error) {
 	var v, zero V
-	if err := body.Unmarshal(encoded, "", &v); err != nil {
+	if err := jsonvalue.Unmarshal(encoded, "", &v); err != nil {
 		return zero, fmt.Errorf("cannot decode the stored value into %T: %w", zero, err)
 	}
 	return v, nil

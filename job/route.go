@@ -8,15 +8,15 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/record"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/format/record"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // route applies the settings of a type around its handler.
 type route struct {
 	*policy
 	handle  func(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome
-	marker  typed.Policy
+	marker  hook.JobPolicy
 	takesTx bool // its handler's writes are rolled back after an interruption
 
 	warnedOfAttemptLimit sync.Once
@@ -26,7 +26,7 @@ type route struct {
 }
 
 func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) settle.Outcome) *route {
-	r := &route{policy: p, handle: handle, marker: typed.Policy{MaxAttempts: p.maxAttempts}}
+	r := &route{policy: p, handle: handle, marker: hook.JobPolicy{MaxAttempts: p.maxAttempts}}
 	if p.backoff != nil {
 		r.marker.Backoff = p.backoff.Delay
 	}

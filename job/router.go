@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Router passes each message to the handler of its type. The zero value is ready to use. Set its
@@ -46,7 +46,7 @@ func (r *Router) router() *Router { return r }
 // registered later. A body that cannot be decoded is dead-lettered.
 func (r *Router) Handler() settle.Handler {
 	h := func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, nil, d) }
-	typed.MarkRouter(h)
+	hook.MarkRouter(h)
 	return h
 }
 
@@ -60,7 +60,7 @@ func (r *Router) route(name string) *route {
 	return nil
 }
 
-// types implements [typed.Types]. It includes former names.
+// types implements [hook.JobTypes]. It includes former names.
 func (r *Router) types() map[string]int {
 	all := make(map[string]int)
 	if routes := r.routes.Load(); routes != nil {
@@ -71,7 +71,7 @@ func (r *Router) types() map[string]int {
 	return all
 }
 
-// timeouts implements [typed.Routes].Timeouts.
+// timeouts implements [hook.Routes].Timeouts.
 func (r *Router) timeouts() map[string]time.Duration {
 	all := make(map[string]time.Duration)
 	if routes := r.routes.Load(); routes != nil {
@@ -82,17 +82,17 @@ func (r *Router) timeouts() map[string]time.Duration {
 	return all
 }
 
-// limits implements [typed.Routes].Lookup.
-func (r *Router) limits(name string) typed.Limits {
+// limits implements [hook.Routes].Lookup.
+func (r *Router) limits(name string) hook.JobLimits {
 	if route := r.route(name); route != nil {
 		return route.limits()
 	}
-	return typed.Limits{Unknown: name != ""}
+	return hook.JobLimits{Unknown: name != ""}
 }
 
 // dispatch handles d. tx is nil outside a TxRouter.
 func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome {
-	if probe, ok := ctx.(*typed.Probe); ok {
+	if probe, ok := ctx.(*hook.RouteProbe); ok {
 		probe.Types = r.types
 		probe.Timeouts = r.timeouts
 		probe.Lookup = r.limits
@@ -126,7 +126,7 @@ func (r *Router) add(p *policy, missing, takesTx bool, handle func(context.Conte
 			reject(p.name, "route", fmt.Sprintf("the router already passes %q to job %q", name, other.name), "register each name and former name once")
 		}
 		routes[name] = added
-		typed.NoteRoute(name, added.limits())
+		hook.NoteRoute(name, added.limits())
 	}
 	r.routes.Store(&routes)
 }
@@ -174,7 +174,7 @@ func NewTxRouter[Tx any]() *TxRouter[Tx] { return new(TxRouter[Tx]) }
 // Handler returns the handler to pass to HandleTx of a database package, or to an inbox.
 func (r *TxRouter[Tx]) Handler() func(context.Context, Tx, *settle.Delivery) settle.Outcome {
 	h := func(ctx context.Context, tx Tx, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, tx, d) }
-	typed.MarkRouter(h)
+	hook.MarkRouter(h)
 	return h
 }
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // Sleep suspends the job until d after the first call with this name, and then returns nil. Until

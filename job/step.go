@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/exactjson"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/jsonvalue"
+	"github.com/settlemq/settle/internal/format/steplog"
 )
 
 var (
@@ -154,7 +154,7 @@ func iterate[V any](ctx context.Context, name, kind string, value V, run stepRun
 func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunner, fn stepFunc[V]) error {
 	encoded := c.entry.Value
 	if c.entry.Kind == steplog.Loop && encoded == nil {
-		if start, err := exactjson.Marshal(cursor); err == nil { // it is never stored, so it may be a value like +Inf
+		if start, err := jsonvalue.Marshal(cursor); err == nil { // it is never stored, so it may be a value like +Inf
 			encoded = start
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
 )
 
 // This file maps the name of a step to the name under which it is stored, and from which its

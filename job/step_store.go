@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file reads and writes the stepper's column. Each write replaces one known revision, so it can

@@ -8,19 +8,18 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/body"
-	"github.com/settlemq/settle/internal/exactjson"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/jsonvalue"
+	"github.com/settlemq/settle/internal/format/steplog"
 )
 
 // This file keeps arguments, results and cursors from losing data in JSON.
 
 // ErrDataLoss reports that JSON would not restore a part of a job's arguments, a result or a cursor. The
 // error's text names that part, and the error is marked with [settle.Permanent].
-var ErrDataLoss = exactjson.ErrLoss
+var ErrDataLoss = jsonvalue.ErrLoss
 
 func encodeArguments[T any](args T) ([]byte, error) {
-	encoded, err := exactjson.Marshal(args)
+	encoded, err := jsonvalue.Marshal(args)
 	if errors.Is(err, ErrDataLoss) {
 		err = fmt.Errorf("%w; for another encoding, use DefineWith", err)
 	}
@@ -32,7 +31,7 @@ const lostDataHint = "use exported fields of concrete types, implement json.Mars
 // checkType rejects a type that JSON cannot encode. If the value is needed, as a cursor is, it also
 // rejects a type of which JSON restores nothing. A handler may ignore the result of a step.
 func checkType(t reflect.Type, needed bool) error {
-	if err := exactjson.CheckTags(t); err != nil {
+	if err := jsonvalue.CheckTags(t); err != nil {
 		return settle.Permanent(err)
 	}
 	if reason := unrestorable(t, needed, nil); reason != "" {
@@ -44,10 +43,10 @@ func checkType(t reflect.Type, needed bool) error {
 // unrestorable returns the reason for [checkType], or "". whole is false for a value that may stay
 // empty, such as one of several fields. outer lists the types that contain t.
 func unrestorable(t reflect.Type, whole bool, outer []reflect.Type) string {
-	if body.HasDecoder(t) || slices.Contains(outer, t) {
+	if jsonvalue.HasDecoder(t) || slices.Contains(outer, t) {
 		return ""
 	}
-	if !whole && body.HasEncoder(t) {
+	if !whole && jsonvalue.HasEncoder(t) {
 		return ""
 	}
 	outer = append(outer, t)
@@ -60,7 +59,7 @@ func unrestorable(t reflect.Type, whole bool, outer []reflect.Type) string {
 		}
 	case reflect.Map:
 		key := reflect.Zero(t.Key())
-		if whole && key.Kind() != reflect.String && !key.CanInt() && !key.CanUint() && !key.CanFloat() && !body.HasDecoder(t.Key()) {
+		if whole && key.Kind() != reflect.String && !key.CanInt() && !key.CanUint() && !key.CanFloat() && !jsonvalue.HasDecoder(t.Key()) {
 			return fmt.Sprintf("JSON does not support %v as a map key", t.Key())
 		}
 		fallthrough
@@ -94,7 +93,7 @@ func isProtobuf(t reflect.Type) bool {
 // setValue makes value the result or cursor of e. If JSON loses a part of it, e records that, so that the
 // step is not repeated. A transaction is rolled back instead.
 func setValue[V any](e *steplog.Entry, value V, inTx bool) error {
-	encoded, err := exactjson.Marshal(value)
+	encoded, err := jsonvalue.Marshal(value)
 	switch {
 	case err == nil:
 		e.Value = encoded

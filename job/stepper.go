@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // stepper holds the steps of one execution. Only the holder of the job's lease can write the column,

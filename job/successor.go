@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -30,7 +30,7 @@ type keyHolder interface {
 // checkSuccessor returns an error if m is skipped silently because the job that ctx belongs to holds its
 // key. r is the receipt of m, or zero if the publisher returns none.
 func (t *Type[T]) checkSuccessor(ctx context.Context, to settle.Publisher, m *settle.Message, r sqlq.Receipt) error {
-	if m.Unique.Key == "" || m.Unique.Tell || lifetime.WhileWaiting(&m.Unique) {
+	if m.Unique.Key == "" || m.Unique.Tell || backend.HoldsKeyWhileWaiting(&m.Unique) {
 		return nil
 	}
 	d, ok := ctx.Value(deliveryKey{}).(*settle.Delivery)

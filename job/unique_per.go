@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/jobkey"
+	"github.com/settlemq/settle/internal/format/jobkey"
 )
 
 // periodGrace is how long a key is held after its period, for late enqueues and slow clocks.

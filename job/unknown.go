@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // ErrUnknownType is the cause of a dead letter whose type had no handler for [Router].UnknownGrace.
@@ -26,7 +26,7 @@ const (
 )
 
 var (
-	unknownMarker = typed.Policy{Unknown: true}
+	unknownMarker = hook.JobPolicy{Unknown: true}
 	jobSeed       = maphash.MakeSeed()
 )
 

@@ -13,12 +13,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/fallback"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/backoff"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/fallback"
+	"github.com/settlemq/settle/internal/util/logs"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -63,7 +63,7 @@ func getWithRetries(queue sqlq.Queue, ctx context.Context, id string) (info sqlq
 	}
 	replicas := 0
 	retry := statementRetry(waitOutageLog(ctx, table.Database()), func(err error) bool {
-		if errors.Is(err, sqlcall.ErrReplica) {
+		if errors.Is(err, hook.ErrReplica) {
 			replicas++
 			return replicas < maxReplicaAnswers
 		}

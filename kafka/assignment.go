@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // This file reports assignments and revocations to the log and to the application.

@@ -21,8 +21,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // system is the value of settle.Place.Broker for Kafka.
@@ -84,7 +84,7 @@ type Broker struct {
 	created        sync.Map    // the keys are the topics that CreateTopics has created, until a session opens on them
 	established    sync.Map    // the keys are the groups that have had an assignment
 	lacksRange     atomic.Bool // the cluster has rejected its range assignor
-	enqueueWaits   brokerjobs.Waits
+	enqueueWaits   backend.EnqueueWaits
 
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc

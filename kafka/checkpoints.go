@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file lets a Jobs group resume after Kafka has deleted its offsets, which it does when a group

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // consumer is one session of a Subscription: one membership of the group, with its own client. It
@@ -26,8 +26,8 @@ type consumer struct {
 	topics          map[string]*topicInfo
 	maxUncommitted  int
 	client          *kgo.Client
-	fallback        *brokerjobs.Fallback // nil without Registration.FallbackDeadLetter
-	checkpointTopic string               // empty if the session writes no checkpoints
+	fallback        *backend.Fallback // nil without Registration.FallbackDeadLetter
+	checkpointTopic string            // empty if the session writes no checkpoints
 
 	ctx        context.Context // of the client and the goroutines; ends in Close
 	cancel     context.CancelFunc
@@ -86,7 +86,7 @@ func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topi
 		memory: waitingMemory{limit: cmp.Or(s.MaxWaitingBytes, defaultMaxWaitingBytes)},
 	}
 	c.memory.retryTopic = s.RetryTopic
-	c.fallback = brokerjobs.NewFallback(&c.reg, c.createFallback)
+	c.fallback = backend.NewFallback(&c.reg, c.createFallback)
 	if limit, ok := s.Broker.client.OptValue(kgo.BrokerMaxWriteBytes).(int32); ok {
 		c.commitLimit = min(c.commitLimit, int(limit)/2)
 	}

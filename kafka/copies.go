@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/reason"
 )
 
 // This file builds the copies for the retry topic and the dead-letter topic, and reads their headers.
@@ -39,7 +39,7 @@ func (t *topicInfo) progressOf(r *kgo.Record) (state progress, wanted bool) {
 		state.failures = int32(headerNumber(r, HeaderAttempts, math.MaxInt32))
 		state.snoozes = int32(headerNumber(r, settle.HeaderSnoozes, math.MaxInt32))
 		state.due = headerNumber(r, HeaderDue, maxDelay)
-		state.crashes = int32(headerNumber(r, crash.Header, crash.Suspect-1))
+		state.crashes = int32(headerNumber(r, backend.CrashHeader, backend.SuspectCrashes-1))
 	}
 	return state, !foreign && !r.Attrs.IsControl()
 }
@@ -94,7 +94,7 @@ func (d *delivery) retryCopy(state progress) *kgo.Record {
 	addNumber(r, settle.HeaderSnoozes, int64(state.snoozes))
 	addNumber(r, HeaderDue, state.due)
 	if state.crashes > 0 {
-		addNumber(r, crash.Header, int64(state.crashes))
+		addNumber(r, backend.CrashHeader, int64(state.crashes))
 	}
 	return r
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/ops/reason"
 )
 
 // This file publishes retry copies and dead letters. A copy can outlast its Settle call, so that an

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file counts crashes for Options.MaxCrashes.
@@ -48,7 +48,7 @@ func (p progress) interrupted() progress {
 // anticipated returns the crash count that a guarded partition commits for a record.
 func anticipated(crashes int32) int32 {
 	if crashes == 1 {
-		return crash.Suspect
+		return backend.SuspectCrashes
 	}
 	return crashes
 }
@@ -178,7 +178,7 @@ func (c *consumer) commitSuspects(ctx context.Context, batch []settle.Settlement
 	c.mu.Lock()
 	for _, s := range batch {
 		d, _ := s.Delivery.Native.(*delivery)
-		if d != nil && d.owner == c && d.crashes >= crash.Suspect && (d.marked || s.Verdict.Action == settle.ActionDeadLetter) {
+		if d != nil && d.owner == c && d.crashes >= backend.SuspectCrashes && (d.marked || s.Verdict.Action == settle.ActionDeadLetter) {
 			pending[d.partition] = d.partition.changes
 		}
 	}

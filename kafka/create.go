@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file implements Subscription.CreateTopics.
@@ -103,7 +103,7 @@ func (s *Subscription) createRetryTopic(ctx context.Context, logger *slog.Logger
 // sourceShape returns the highest values among the source topics.
 func (s *Subscription) sourceShape(ctx context.Context, logger *slog.Logger) (shape topicShape, err error) {
 	for _, name := range s.sourceTopics() {
-		metadata, err := s.Broker.describeTopic(ctx, s.Name(), settingname.Topic, name, kmsg.ACLOperationRead)
+		metadata, err := s.Broker.describeTopic(ctx, s.Name(), hook.SettingTopic, name, kmsg.ACLOperationRead)
 		if err != nil {
 			return shape, err
 		}

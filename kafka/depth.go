@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 var _ settle.DepthSource = (*Subscription)(nil)
@@ -30,7 +30,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 
 // DetailedDepth is the slower form of Depth that the settle command and the web UI use. It adds Age, and
 // divides Unsettled into Delayed and Ready, which includes the records in flight.
-func (s *Subscription) DetailedDepth(ctx context.Context, deadLetter string) (d settle.Depth, details backlog.Details, err error) {
+func (s *Subscription) DetailedDepth(ctx context.Context, deadLetter string) (d settle.Depth, details backend.DepthDetails, err error) {
 	d, err = s.depth(ctx, deadLetter, func(ctx context.Context) (settle.Depth, error) {
 		d, err := s.detailedDepth(ctx, &details)
 		details.Missing = errors.Is(err, kerr.UnknownTopicOrPartition)

@@ -9,14 +9,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // ageTimeout limits the search for the oldest due record, so that slow storage costs only the age.
 const ageTimeout = time.Second
 
-// detailedDepth divides the backlog by the due times in the ledgers, for [backlog.Read].
-func (s *Subscription) detailedDepth(ctx context.Context, details *backlog.Details) (settle.Depth, error) {
+// detailedDepth divides the backlog by the due times in the ledgers, for [backend.ReadDepth].
+func (s *Subscription) detailedDepth(ctx context.Context, details *backend.DepthDetails) (settle.Depth, error) {
 	partitions, err := s.readPartitions(ctx)
 	if err != nil {
 		return settle.Depth{}, err

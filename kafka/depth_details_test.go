@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 func TestBacklogSplit_SeparatesDelayedRecordsFromDueOnes(t *testing.T) {
@@ -43,7 +43,7 @@ func TestDetailedDepth_NeedsOnlyDescribeExceptForTheAge(t *testing.T) {
 	c.allow(user, kmsg.ACLResourceTypeGroup, s.Group, kmsg.ACLOperationDescribe)
 	c.allow(user, kmsg.ACLResourceTypeTopic, s.Topic, kmsg.ACLOperationDescribe)
 	c.fill(s.Topic, 0, 0, 3)
-	depth, details, err := backlog.Read(c.ctx(), &s, "")
+	depth, details, err := backend.ReadDepth(c.ctx(), &s, "")
 	require.NoError(t, err)
 	assert.Equal(t, settle.Depth{Ready: new(3), Delayed: new(0), InWork: new(0)}, depth)
 	assert.Equal(t, new(0), details.Consumers)
@@ -53,7 +53,7 @@ func TestDetailedDepth_NeedsOnlyDescribeExceptForTheAge(t *testing.T) {
 
 	c.allow(user, kmsg.ACLResourceTypeTopic, s.Topic, kmsg.ACLOperationRead)
 	c.eventually("the age is reported", func() bool {
-		depth, _, err := backlog.Read(c.ctx(), &s, "")
+		depth, _, err := backend.ReadDepth(c.ctx(), &s, "")
 		return err == nil && depth.Age != nil && *depth.Age > 0
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file joins the group, and takes and gives up partitions.
@@ -116,7 +116,7 @@ func (c *consumer) topicName(name string, id [16]byte) string {
 // topicError is like groupError, and also recognizes a missing or forbidden topic.
 func (c *consumer) topicError(topic string, err error) error {
 	if reason, fix := topicProblem(topic, err, kmsg.ACLOperationRead); reason != "" && topic != "" {
-		return &settle.ConfigError{Source: c.source.Name(), Setting: settingname.Topic, Reason: reason, Fix: fix, Err: err, Transient: true}
+		return &settle.ConfigError{Source: c.source.Name(), Setting: hook.SettingTopic, Reason: reason, Fix: fix, Err: err, Transient: true}
 	}
 	return c.source.groupError(err)
 }
@@ -125,7 +125,7 @@ func (c *consumer) topicError(topic string, err error) error {
 // connection that a restarting broker closes does not.
 func endsSession(err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return ok && (!config.Transient || config.Setting == settingname.Topic)
+	return ok && (!config.Transient || config.Setting == hook.SettingTopic)
 }
 
 // deniesCopies reports whether err means that a permission on RetryTopic or RedriveTopic was withdrawn.

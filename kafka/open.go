@@ -17,8 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file checks a subscription's topics and permissions before it joins its group. The client
@@ -224,7 +224,7 @@ func (s *Subscription) checkGroup(ctx context.Context) error {
 // groupError adds the source to an error of the group or its coordinator. It returns a ConfigError if
 // a setting or a permission is at fault, and nil for nil.
 func (s *Subscription) groupError(err error) error {
-	config := &settle.ConfigError{Source: s.Name(), Setting: settingname.Group, Err: err}
+	config := &settle.ConfigError{Source: s.Name(), Setting: hook.SettingGroup, Err: err}
 	switch {
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
 		config.Reason = "the permission to use the group is missing"

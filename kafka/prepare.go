@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Prepare makes sure that the group receives everything that [Subscription.Publish] publishes from now
@@ -58,7 +58,7 @@ func (s *Subscription) Prepare(ctx context.Context, o settle.Options) error {
 // ensureTopic waits until Topic exists. With CreateTopics it creates a missing one.
 func (s *Subscription) ensureTopic(ctx context.Context) error {
 	describe := func() error {
-		_, err := s.Broker.describeTopic(ctx, s.Name(), settingname.Topic, s.Topic)
+		_, err := s.Broker.describeTopic(ctx, s.Name(), hook.SettingTopic, s.Topic)
 		return err
 	}
 	err := describe()
@@ -94,7 +94,7 @@ func (s *Subscription) createJobTopic(ctx context.Context) error {
 		fix += ", or grant the Create permission on it"
 	}
 	return &settle.ConfigError{
-		Source: s.Name(), Setting: settingname.Topic, Fix: fix, Err: err,
+		Source: s.Name(), Setting: hook.SettingTopic, Fix: fix, Err: err,
 		Reason:    fmt.Sprintf("cannot create topic %q (%s)", s.Topic, cmp.Or(response.ErrMessage, "the broker rejected the request")),
 		Transient: errors.Is(err, kerr.InvalidReplicationFactor), // a broker may be restarting
 	}

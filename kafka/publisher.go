@@ -11,9 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/exacttype"
-	"github.com/settlemq/settle/internal/missing"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Publisher publishes messages and waits until all in-sync replicas have them. It implements
@@ -41,7 +40,7 @@ type Publisher struct {
 	Topic string
 }
 
-type publisherMark = exacttype.Mark[Publisher]
+type publisherMark = backend.ExactType[Publisher]
 
 var _ settle.Publisher = (*Publisher)(nil)
 
@@ -55,7 +54,7 @@ func (p *Publisher) Check(ctx context.Context) error {
 		return err
 	}
 	return retryWhileMissing(ctx, func() error {
-		_, err := p.Broker.describeTopic(ctx, publisherName(p.Topic), settingname.Topic, p.Topic, kmsg.ACLOperationWrite)
+		_, err := p.Broker.describeTopic(ctx, publisherName(p.Topic), hook.SettingTopic, p.Topic, kmsg.ACLOperationWrite)
 		return err
 	})
 }
@@ -140,7 +139,7 @@ func (b *Broker) publishError(topic string, err error) error {
 	switch {
 	case errors.Is(err, settle.ErrUnconfirmed), errors.Is(err, errUnreachable):
 	case reason != "":
-		return missing.Mark(refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), reason+"; "+fix))
+		return backend.MarkMissing(refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), reason+"; "+fix))
 	case code == kerr.MessageTooLarge, code == kerr.RecordListTooLarge:
 		return refused(fmt.Sprintf("the size limit of topic %q (%s)", topic, code.Message),
 			"send a smaller message, or raise the topic's max.message.bytes and any kgo.BrokerMaxWriteBytes or kgo.MaxBufferedBytes")

@@ -9,10 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/lifetime"
-	"github.com/settlemq/settle/internal/properties"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/format/headers"
 )
 
 // Names of the record headers that this package sets. They do not appear in Delivery.Headers. Dead
@@ -20,16 +18,16 @@ import (
 const (
 	// HeaderID carries [settle.Message].ID, for which Kafka has no field. It is ignored on a record
 	// that has inherited the headers of a message with another key, body or type.
-	HeaderID = properties.ID
+	HeaderID = backend.PropertyID
 	// HeaderFor addresses a copy to one consumer group, in the form "group@topic". Other groups on
 	// that topic skip the record.
-	HeaderFor = properties.For
+	HeaderFor = backend.PropertyFor
 	// HeaderAttempts is the number of attempts that failed before a retry copy was published.
-	HeaderAttempts = properties.Attempts
+	HeaderAttempts = backend.PropertyAttempts
 	// HeaderDue is when a retry copy may be delivered, in Unix milliseconds.
 	HeaderDue = "x-settle-due"
 	// HeaderPublished is the timestamp of a copy's original record, in Unix milliseconds.
-	HeaderPublished = properties.Published
+	HeaderPublished = backend.PropertyPublished
 	// HeaderTopic, HeaderPartition and HeaderOffset are the position of a copy's original record.
 	HeaderTopic     = "x-settle-topic"
 	HeaderPartition = "x-settle-partition"
@@ -56,7 +54,7 @@ func (v HeaderValues) String() string {
 func isCopyHeader(name string) bool {
 	switch name {
 	case HeaderFor, HeaderAttempts, HeaderDue, HeaderPublished, HeaderTopic, HeaderPartition, HeaderOffset,
-		headerRedriveTopic, headerSources, crash.Header, settle.HeaderSnoozes:
+		headerRedriveTopic, headerSources, backend.CrashHeader, settle.HeaderSnoozes:
 		return true
 	}
 	return false
@@ -84,8 +82,8 @@ func readRecord(d *settle.Delivery, r *kgo.Record) {
 		d.Published = time.Time{}
 	}
 	for _, h := range r.Headers {
-		if properties.IsField(h.Key) {
-			properties.SetField(d, h.Key, string(h.Value))
+		if backend.IsProperty(h.Key) {
+			backend.SetProperty(d, h.Key, string(h.Value))
 			continue
 		}
 		if isCopyHeader(h.Key) || h.Key == headerIDChecksum {
@@ -160,7 +158,7 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 		}
 		w.topic = topic
 	}
-	if err := lifetime.Check(m); err != nil {
+	if err := backend.CheckLifetime(m); err != nil {
 		return err
 	}
 	r.Topic = topic
@@ -177,7 +175,7 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 			return err
 		}
 	}
-	fields := properties.Fields(m, w.now)
+	fields := backend.Properties(m, w.now)
 	for i := range fields {
 		if f := &fields[i]; f.Value != "" { // it follows a header of the same name, and so overrides it
 			w.headers = append(w.headers, kgo.RecordHeader{Key: f.Name, Value: copyOf(w, f.Value)})
@@ -225,7 +223,7 @@ func (w *recordWriter) addHeader(name string, value any) bool {
 	case []any: // a list that an outbox stored as JSON
 		return addHeaders(w, name, v)
 	}
-	text, ok := properties.Text(value)
+	text, ok := backend.PropertyText(value)
 	w.headers = append(w.headers, kgo.RecordHeader{Key: name, Value: copyOf(w, text)})
 	return ok
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 // Kafka cannot delete one record. A dead letter that was redriven or deleted is therefore hidden by a

@@ -11,10 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/reason"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file keeps waiting records from being lost to retention. A record that has reached half of its
@@ -53,7 +53,7 @@ func (c *consumer) runRenewals() {
 // needsRenewal reports whether e waits for a delay, and is old or already deleted. A suspect is left out,
 // because a copy cannot hold its crash count.
 func (p *partition) needsRenewal(e *entry, now int64) bool {
-	if e.state != entryWaiting || e.due <= now || e.crashes >= crash.Suspect {
+	if e.state != entryWaiting || e.due <= now || e.crashes >= backend.SuspectCrashes {
 		return false
 	}
 	age := now - e.record.Timestamp.UnixMilli()

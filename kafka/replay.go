@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Replay describes where [Subscription.Replay] moves a group.
@@ -96,7 +96,7 @@ func (s *Subscription) checkReplay(ctx context.Context, r Replay) error {
 		return s.invalid("Replay.From", "it is missing or in the future", "use a past time, and check its time zone")
 	}
 	for _, topic := range s.sourceTopics() {
-		if _, err := s.Broker.describeTopic(ctx, s.Name(), settingname.Topic, topic, kmsg.ACLOperationRead); err != nil {
+		if _, err := s.Broker.describeTopic(ctx, s.Name(), hook.SettingTopic, topic, kmsg.ACLOperationRead); err != nil {
 			return err
 		}
 	}

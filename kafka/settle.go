@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file applies verdicts to the partitions. The next commit makes them durable.
@@ -99,7 +99,7 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 	case opPostpone:
 		state = state.after(v)
 		// A suspect stays in the ledger, because the next crash could duplicate it during the move.
-		needsCopy = state.crashes < crash.Suspect && c.movesToRetryTopic(d, state.due, v.Delay)
+		needsCopy = state.crashes < backend.SuspectCrashes && c.movesToRetryTopic(d, state.due, v.Delay)
 		if !needsCopy {
 			c.postpone(d, state, v.Delay)
 		}

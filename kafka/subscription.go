@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Protocol is a consumer group protocol.
@@ -171,11 +171,11 @@ func (s *Subscription) Check(r settle.Registration) error {
 	}
 	switch {
 	case s.Group == "" || len(s.Group) > 1000 || !utf8.ValidString(s.Group):
-		return s.invalid(settingname.Group, "it is empty, too long or not UTF-8", "set it to the ID of the consumer group, in at most 1000 bytes")
+		return s.invalid(hook.SettingGroup, "it is empty, too long or not UTF-8", "set it to the ID of the consumer group, in at most 1000 bytes")
 	case s.Topic != "" && len(s.Topics) > 0:
 		return s.invalid("Topics", "Topic is also set", "set only one of Topic and Topics")
 	case len(s.sourceTopics()) == 0:
-		return s.invalid(settingname.Topic, "it is empty", "set Topic or Topics")
+		return s.invalid(hook.SettingTopic, "it is empty", "set Topic or Topics")
 	case s.Protocol > ConsumerProtocol:
 		return s.invalid("Protocol", fmt.Sprintf("%d is not a group protocol", s.Protocol), "use ClassicProtocol or ConsumerProtocol")
 	case s.OrderByKey && s.RetryTopic != "":
@@ -279,7 +279,7 @@ type topicUse struct {
 func (s *Subscription) topicUses(deadLetter string) (uses []topicUse) {
 	setting := "Topics"
 	if s.Topic != "" {
-		setting = settingname.Topic
+		setting = hook.SettingTopic
 	}
 	for _, name := range s.sourceTopics() {
 		uses = append(uses, topicUse{setting: setting, name: name, consumed: true})

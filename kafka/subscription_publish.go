@@ -11,14 +11,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/sqlexec"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/sqlexec"
 )
 
 // This file makes a Subscription the target of an enqueue or a schedule.
 
-var _ brokerjobs.Source = (*Subscription)(nil)
+var _ backend.JobSource = (*Subscription)(nil)
 
 // Publish enqueues messages to Topic, as a [Publisher] does. Every group on that topic receives them.
 // Call [Subscription.Prepare] first. It is safe for concurrent use, and [Broker.Close] is the only
@@ -34,7 +34,7 @@ func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) erro
 		return err
 	}
 	defer s.Broker.enqueueWaits.Watch(s.Broker.logger, s)()
-	err := brokerjobs.Publish(ctx, s, jobPublisher{&Publisher{Broker: s.Broker, Topic: s.Topic}}, rejectDelay, msgs)
+	err := backend.PublishJobs(ctx, s, jobPublisher{&Publisher{Broker: s.Broker, Topic: s.Topic}}, rejectDelay, msgs)
 	if s.CreateTopics && errors.Is(err, kerr.UnknownTopicOrPartition) {
 		return fmt.Errorf("%w; the app's Prepare creates the topic", err)
 	}
@@ -45,7 +45,7 @@ func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) erro
 // transaction commits, so a failure in between repeats a run under the same ID. For any other caller it
 // returns a permanent error: use an outbox to enqueue in a transaction.
 func (s *Subscription) PublishIn(ctx context.Context, _ sqlexec.Execer, msgs ...settle.Message) error {
-	return brokerjobs.PublishScheduled(ctx, s, msgs)
+	return backend.PublishScheduled(ctx, s, msgs)
 }
 
 // Wake does nothing. The target of a schedule must have it.
@@ -57,7 +57,7 @@ func (s *Subscription) checkEnqueue() error {
 		return err
 	}
 	if s.Topic == "" || len(s.Topics) > 0 {
-		return s.invalid(settingname.Topic, "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
+		return s.invalid(hook.SettingTopic, "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
 	}
 	return nil
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 // transactionWatch warns of a producer's transaction that stays open. Consumers receive none of the

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file warns of records that retention can delete while they wait, and reports those that it has
@@ -99,7 +99,7 @@ func (c *consumer) checkTopic(name string, t *topicInfo) error {
 	b := c.source.Broker
 	ctx, cancel := context.WithTimeout(c.ctx, b.config.OperationTimeout)
 	defer cancel()
-	metadata, err := b.describeTopic(ctx, c.source.Name(), settingname.Topic, name)
+	metadata, err := b.describeTopic(ctx, c.source.Name(), hook.SettingTopic, name)
 	var starts kadm.ListedOffsets
 	var startsErr error
 	if err == nil {
@@ -107,7 +107,7 @@ func (c *consumer) checkTopic(name string, t *topicInfo) error {
 	}
 	c.mu.Lock()
 	defer c.unlock()
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.Topic && !c.deniesCopies(name, err) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == hook.SettingTopic && !c.deniesCopies(name, err) {
 		c.lose(err)
 	} else if err == nil && metadata.TopicID != t.id {
 		c.lose(c.source.groupError(errRecreated))

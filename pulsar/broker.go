@@ -17,8 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -91,7 +91,7 @@ type Broker struct {
 	expected   sync.Map // a deadline by subscriptionID; see settings.expectSession
 
 	enqueueTargets sync.Map // *enqueueTarget by enqueueKey, for Subscription.Publish
-	enqueueWaits   brokerjobs.Waits
+	enqueueWaits   backend.EnqueueWaits
 
 	inspected sync.Once     // runs clientlib.CheckConsumer
 	major     atomic.Uint64 // the broker's major version; 0 if unknown

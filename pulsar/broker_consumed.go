@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file lets the sessions of a Broker answer whether their subscription exists. That spares a worker's

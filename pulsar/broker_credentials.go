@@ -15,7 +15,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/auth"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // credentials is the authentication provider that all clients of a Broker share.

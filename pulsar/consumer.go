@@ -12,8 +12,8 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -35,10 +35,10 @@ type consumer struct {
 	nacks      nacks
 	redelivery *redelivery
 	copier     *copier
-	fallback   *brokerjobs.Fallback // nil without Registration.FallbackDeadLetter
-	gaps       *gaps                // nil without Broadcast
-	crashes    *crashLog            // nil without MaxCrashes
-	resets     outage.Check         // of crash counts
+	fallback   *backend.Fallback // nil without Registration.FallbackDeadLetter
+	gaps       *gaps             // nil without Broadcast
+	crashes    *crashLog         // nil without MaxCrashes
+	resets     outage.Check      // of crash counts
 	permits    clientlib.PermitCorrector
 	stalls     stallWatch
 
@@ -94,7 +94,7 @@ func newConsumer(set *settings, at *hostClients, name string) *consumer {
 	}
 	c.redelivery = newRedelivery(set.retryDelay())
 	c.copier = newCopier(c)
-	c.fallback = brokerjobs.NewFallback(&set.reg, c.createFallback)
+	c.fallback = backend.NewFallback(&set.reg, c.createFallback)
 	c.stalls.parts = make(map[string]*watchedPart)
 	if set.Broadcast {
 		c.gaps = &gaps{topics: make(map[string]*progress)}

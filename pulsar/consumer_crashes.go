@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file keeps the crash counts of a session's deliveries in the crash log.
@@ -65,7 +65,7 @@ func (c *consumer) resetCrashes(ctx context.Context, batch []settle.Settlement) 
 	for _, b := range batch {
 		if d, ok := b.Delivery.Native.(*delivery); ok && b.Err == nil && d.marked {
 			d.marked = false
-			records = append(records, countRecord(d, crash.After(b.Delivery, b.Verdict)))
+			records = append(records, countRecord(d, backend.CrashesAfter(b.Delivery, b.Verdict)))
 		}
 	}
 	c.tracker.mu.Unlock()

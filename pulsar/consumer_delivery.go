@@ -8,8 +8,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
-	mapping "github.com/settlemq/settle/internal/properties"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // delivery is a settle.Delivery together with the session's state for it, in a single allocation. It
@@ -163,7 +162,7 @@ func expires(properties map[string]string, mine copyTarget) time.Time {
 	if properties[PropertyOriginID] != "" && !mine.matches(properties) {
 		return time.Time{}
 	}
-	return lifetime.Read(properties[settle.HeaderExpires])
+	return backend.ReadExpiry(properties[settle.HeaderExpires])
 }
 
 // userHeaders returns the properties without those that describe only this delivery. A handler that
@@ -171,7 +170,7 @@ func expires(properties map[string]string, mine copyTarget) time.Time {
 func userHeaders(properties map[string]string) settle.Headers {
 	var all settle.Headers
 	for name, value := range properties {
-		if mapping.IsField(name) || isReserved(name) {
+		if backend.IsProperty(name) || isReserved(name) {
 			continue
 		}
 		if all == nil {

@@ -9,7 +9,7 @@ import (
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file tracks whether a Failover consumer is active on a topic.

@@ -10,7 +10,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -222,7 +222,7 @@ func (c *consumer) redeliverAt(d *delivery, v settle.Verdict, due time.Time) {
 		next.countedLocally = true
 	}
 	next.read(d.native, attempt)
-	next.Crashes = crash.After(&d.Delivery, v)
+	next.Crashes = backend.CrashesAfter(&d.Delivery, v)
 	if due.IsZero() {
 		c.redelivery.add(next)
 	} else {

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 

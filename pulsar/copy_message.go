@@ -9,8 +9,8 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	mapping "github.com/settlemq/settle/internal/properties"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/reason"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -21,17 +21,17 @@ import (
 // [settle.HeaderDeadCause] and its related headers.
 const (
 	// PropertyID carries [settle.Message].ID, for which Pulsar has no field.
-	PropertyID = mapping.ID // "x-settle-id"
+	PropertyID = backend.PropertyID // "x-settle-id"
 	// PropertyAttempts is the number of attempts made before a counted copy was published.
-	PropertyAttempts = mapping.Attempts // "x-settle-attempts"
+	PropertyAttempts = backend.PropertyAttempts // "x-settle-attempts"
 	// PropertyFor addresses a counted copy or a redriven message to one subscription, in the form
 	// "subscription@topic". It is ignored on any other topic.
-	PropertyFor = mapping.For // "x-settle-for"
+	PropertyFor = backend.PropertyFor // "x-settle-for"
 	// PropertyKey is "bytes" on a copy with a binary key, and "text" on a dead letter whose text
 	// key looks like base64.
 	PropertyKey = "x-settle-key"
 	// PropertyPublished is the original publish time of a copy, in Unix milliseconds.
-	PropertyPublished = mapping.Published // "x-settle-published"
+	PropertyPublished = backend.PropertyPublished // "x-settle-published"
 	// PropertyRealTopic and PropertyOriginID are the original topic and message ID of a copy. Other
 	// Pulsar clients use the same names on their dead letters.
 	PropertyRealTopic = "REAL_TOPIC"

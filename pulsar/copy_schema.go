@@ -11,7 +11,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -178,7 +178,7 @@ func (s *settings) seedSchemas(ctx context.Context, setting, destination string)
 	for _, topic := range s.topics {
 		schema, err := s.Broker.schema(ctx, topic, nil)
 		if err != nil {
-			return nil, s.openError(settingname.Topic, err)
+			return nil, s.openError(hook.SettingTopic, err)
 		}
 		if schema == nil {
 			continue

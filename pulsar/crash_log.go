@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -75,7 +75,7 @@ func (c *consumer) openCrashLog(ctx context.Context) error {
 	l.side.effect = fmt.Sprintf("crashes are not counted until the crash log %q is available", topic)
 	l.side.open = l.open
 	if err := c.keepLinked(ctx, &l.side); err != nil {
-		return c.set.openError(settingname.MaxCrashes, fmt.Errorf("crash log %q: %w", topic, err))
+		return c.set.openError(hook.SettingMaxCrashes, fmt.Errorf("crash log %q: %w", topic, err))
 	}
 	c.traits.StoreCrashes = c.storeCrashes
 	return nil

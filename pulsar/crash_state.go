@@ -8,7 +8,7 @@ import (
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file defines the records of the crash log, and derives Delivery.Crashes from them.
@@ -107,7 +107,7 @@ func (s *crashState) windowMissed(lost []string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range s.counts {
-		if c.crashes >= crash.Suspect && slices.Contains(lost, c.session) {
+		if c.crashes >= backend.SuspectCrashes && slices.Contains(lost, c.session) {
 			return false
 		}
 	}

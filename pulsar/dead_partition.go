@@ -11,7 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/util/backoff"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 

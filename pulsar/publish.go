@@ -13,8 +13,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/exacttype"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -84,7 +83,7 @@ type Publisher struct {
 	senders map[string]*sender
 }
 
-type publisherMark = exacttype.Mark[Publisher]
+type publisherMark = backend.ExactType[Publisher]
 
 var _ settle.Publisher = (*Publisher)(nil)
 
@@ -229,7 +228,7 @@ func publishError(topic string, err error) error {
 	case f.kind == kindConfig && (f.temporary || f.code == wire.AuthenticationError): // affects every message
 		return f.configError(fmt.Sprintf("pulsar: publisher to %q", topic), "", err)
 	case f.missing:
-		return missing.Mark(settle.Permanent(f.asRefused(topic, err)))
+		return backend.MarkMissing(settle.Permanent(f.asRefused(topic, err)))
 	case f.kind != kindUnavailable:
 		return settle.Permanent(f.asRefused(topic, err))
 	}

@@ -11,9 +11,8 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/lifetime"
-	mapping "github.com/settlemq/settle/internal/properties"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/format/headers"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -62,7 +61,7 @@ func (e *encoder) encode(out *client.ProducerMessage, m *Message) (string, error
 	if err != nil {
 		return "", err
 	}
-	for _, f := range mapping.Fields(&m.Message, e.now) {
+	for _, f := range backend.Properties(&m.Message, e.now) {
 		if f.Value == "" {
 			continue
 		}
@@ -96,7 +95,7 @@ func (m *Message) delay(now time.Time) time.Duration {
 func (m *Message) checkLifetime(now time.Time) error {
 	plain := m.Message
 	plain.Delay = m.delay(now)
-	if err := lifetime.Check(&plain); err != nil {
+	if err := backend.CheckLifetime(&plain); err != nil {
 		return fmt.Errorf("pulsar: %w", err)
 	}
 	return nil
@@ -121,7 +120,7 @@ func toProperties(all settle.Headers) (map[string]string, error) {
 		if isReserved(name) || strings.HasPrefix(name, clientlib.InternalPrefix) {
 			return nil, fmt.Errorf("pulsar: header %q is reserved; remove it", name)
 		}
-		text, ok := mapping.Text(value)
+		text, ok := backend.PropertyText(value)
 		if !ok {
 			return nil, fmt.Errorf("pulsar: header %q has the unsupported type %s; Pulsar properties are strings, so convert it", name, strings.TrimPrefix(fmt.Sprintf("%T", value), "*"))
 		}

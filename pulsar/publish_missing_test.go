@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
@@ -27,7 +27,7 @@ func TestPublisher_FailsUntilTopicExists(t *testing.T) {
 	errs := settle.PublishErrors(p.Publish(testContext(t), settle.Message{To: topic}, settle.Message{}), 2)
 	require.ErrorContains(t, errs[0], "CreateTopics")
 	assert.True(t, settle.IsPermanent(errs[0]))
-	assert.True(t, missing.Is(errs[0]), "the outbox relay retries only errors with this mark")
+	assert.True(t, backend.IsMissing(errs[0]), "the outbox relay retries only errors with this mark")
 	assert.NoError(t, errs[1])
 	_, err := v.stats(topic, 0)
 	assert.Error(t, err, "the topic was created")
@@ -74,7 +74,7 @@ func TestPublisher_FindsTopicWithOnlyProducePermission(t *testing.T) {
 		assert.NoError(t, p.Publish(testContext(t), settle.Message{To: space + "/" + name}), name)
 	}
 	for _, name := range []string{"typo", "typo-partition-0", "split-partition-2"} {
-		assert.True(t, missing.Is(p.Publish(testContext(t), settle.Message{To: space + "/" + name})), name)
+		assert.True(t, backend.IsMissing(p.Publish(testContext(t), settle.Message{To: space + "/" + name})), name)
 	}
 	assert.NotContains(t, log.String(), "level=WARN")
 }

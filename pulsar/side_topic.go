@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/backoff"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file keeps a fault of a side topic away from the session. Side topics are those that settle adds

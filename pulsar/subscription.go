@@ -13,7 +13,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // Type is a Pulsar subscription type.
@@ -289,7 +289,7 @@ func (s *settings) check() error {
 	case s.TopicPattern != "" && (s.Topic != "" || len(s.Topics) > 0):
 		return s.invalid("TopicPattern", "Topic or Topics is also set", "set only one of Topic, Topics and TopicPattern")
 	case len(s.configuredTopics()) == 0:
-		return s.invalid(settingname.Topic, "it is empty", "set Topic, Topics or TopicPattern")
+		return s.invalid(hook.SettingTopic, "it is empty", "set Topic, Topics or TopicPattern")
 	case s.DiscoveryInterval != 0 && s.TopicPattern == "":
 		return s.invalid("DiscoveryInterval", "it has no effect without TopicPattern", "set TopicPattern, or remove DiscoveryInterval")
 	case s.DiscoveryInterval != 0 && s.DiscoveryInterval < minDiscoveryInterval:
@@ -302,9 +302,9 @@ func (s *settings) check() error {
 	case s.DurableDelays && !s.Type.delaysDelivery():
 		return s.invalid("DurableDelays", "the broker ignores delivery times on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove DurableDelays")
 	case s.reg.MaxCrashes > 0 && s.Broadcast:
-		return s.invalid(settingname.MaxCrashes, "with Broadcast, a message is not redelivered after a crash", "remove MaxCrashes")
+		return s.invalid(hook.SettingMaxCrashes, "with Broadcast, a message is not redelivered after a crash", "remove MaxCrashes")
 	case s.reg.MaxCrashes > 0 && s.Type != Shared && s.Type != KeyShared:
-		return s.invalid(settingname.MaxCrashes, "crashes are not counted on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove MaxCrashes")
+		return s.invalid(hook.SettingMaxCrashes, "crashes are not counted on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove MaxCrashes")
 	}
 	if err := s.checkTopics(); err != nil {
 		return err
@@ -365,7 +365,7 @@ func (s *settings) checkTopics() error {
 	for _, topic := range s.configuredTopics() {
 		name, reason := fullName(topic)
 		if reason != "" {
-			return s.invalid(settingname.Topic, fmt.Sprintf("invalid topic %q: %s", topic, reason), `use the form "persistent://tenant/namespace/name"`)
+			return s.invalid(hook.SettingTopic, fmt.Sprintf("invalid topic %q: %s", topic, reason), `use the form "persistent://tenant/namespace/name"`)
 		}
 		if slices.Contains(s.topics, name) {
 			return s.invalid("Topics", fmt.Sprintf("%q is listed twice", topic), "remove the duplicate")

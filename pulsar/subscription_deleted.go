@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 

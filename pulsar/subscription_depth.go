@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -26,13 +26,13 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 }
 
 // DetailedDepth is the slower form of Depth that the settle command and the web UI use. It adds Age.
-func (s *Subscription) DetailedDepth(ctx context.Context, deadLetter string) (d settle.Depth, details backlog.Details, err error) {
+func (s *Subscription) DetailedDepth(ctx context.Context, deadLetter string) (d settle.Depth, details backend.DepthDetails, err error) {
 	d, err = s.depth(ctx, deadLetter, &details)
 	return d, details, err
 }
 
 // depth reads the backlog. Unless details is nil, it also fills in those and the age.
-func (s *Subscription) depth(ctx context.Context, deadLetter string, details *backlog.Details) (settle.Depth, error) {
+func (s *Subscription) depth(ctx context.Context, deadLetter string, details *backend.DepthDetails) (settle.Depth, error) {
 	var d settle.Depth
 	set := &settings{Subscription: s}
 	if err := set.check(); err != nil {

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -49,7 +49,7 @@ func (s *Subscription) tryPrepare(ctx context.Context, set *settings, target *en
 	if isDenied(err) || hasServerError(err, wire.TopicNotFound, "") {
 		// A producer makes the broker create the topic, and shows that the role may at least enqueue.
 		if err := target.connect(ctx, topic); err != nil {
-			return set.openError(settingname.Topic, &permissionError{permProduce, err})
+			return set.openError(hook.SettingTopic, &permissionError{permProduce, err})
 		}
 		err = s.subscribeParts(ctx, topic)
 	}

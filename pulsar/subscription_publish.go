@@ -7,14 +7,14 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/sqlexec"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/sqlexec"
 )
 
 // This file makes a Subscription the target of an enqueue or a schedule.
 
-var _ brokerjobs.Source = (*Subscription)(nil)
+var _ backend.JobSource = (*Subscription)(nil)
 
 // Publish enqueues messages to Topic, as a [Publisher] does. Every subscription of that topic receives
 // them. It first calls [Subscription.Prepare], unless that has succeeded on this Broker. If the topic
@@ -34,14 +34,14 @@ func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) erro
 			return err
 		}
 	}
-	return brokerjobs.Publish(ctx, s, &target.publisher, s.checkDelay, msgs)
+	return backend.PublishJobs(ctx, s, &target.publisher, s.checkDelay, msgs)
 }
 
 // PublishIn lets a schedule enqueue to Topic. The messages are confirmed before the scheduler's
 // transaction commits, so a failure in between repeats a run under the same ID. For any other caller it
 // returns a permanent error: use an outbox to enqueue in a transaction.
 func (s *Subscription) PublishIn(ctx context.Context, _ sqlexec.Execer, msgs ...settle.Message) error {
-	return brokerjobs.PublishScheduled(ctx, s, msgs)
+	return backend.PublishScheduled(ctx, s, msgs)
 }
 
 // Wake does nothing. The target of a schedule must have it.
@@ -63,7 +63,7 @@ func (s *Subscription) target() (*enqueueTarget, error) {
 	case s.Broker == nil:
 		return nil, set.check()
 	case s.Topic == "" || len(s.Topics) > 0 || s.TopicPattern != "":
-		return nil, set.invalid(settingname.Topic, "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
+		return nil, set.invalid(hook.SettingTopic, "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
 	case s.Broadcast:
 		return nil, set.invalid("Broadcast", "no subscription would retain an enqueued message", "publish with a Publisher, or remove Broadcast")
 	}

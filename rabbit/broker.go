@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 const (
@@ -106,7 +106,7 @@ type Broker struct {
 	channelLimit          atomic.Pointer[channelLimit] // the server's channel limit; nil until it is hit
 	walking               sync.Map                     // the names of the queues whose dead letters are being read
 	queuePublishers       sync.Map                     // *Publisher by publisherKey, for QuorumQueue.Publish
-	enqueueWaits          brokerjobs.Waits
+	enqueueWaits          backend.EnqueueWaits
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc

@@ -17,9 +17,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/testkit/faults"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file compares the first program of docs/rabbitmq.md with a plain amqp091 consumer while the

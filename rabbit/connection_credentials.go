@@ -10,9 +10,9 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/panics"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 // Credentials are the login that [Config].Credentials returns. Printing or logging a value does not

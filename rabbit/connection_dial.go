@@ -15,7 +15,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // This file opens an AMQP connection to one node, and separates permanent from temporary errors.

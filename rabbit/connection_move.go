@@ -3,7 +3,7 @@ package rabbit
 import (
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file moves a publishing connection that has stalled to another node. A node that is cut off from its

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/testkit/faults"
 	"github.com/settlemq/settle/internal/testkit/services"
 )
@@ -98,7 +98,7 @@ func (f *sideFixture) open(t *testing.T) *consumer {
 
 // interrupted returns a message that two crashes have interrupted.
 func interrupted(queue, id string) amqp.Publishing {
-	return amqp.Publishing{MessageId: id, Headers: amqp.Table{crash.Header: int64(2), countQueueHeader: queue}}
+	return amqp.Publishing{MessageId: id, Headers: amqp.Table{backend.CrashHeader: int64(2), countQueueHeader: queue}}
 }
 
 // awaitPolls waits until the Broker has read the length of a queue n more times.

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // tlsConfig returns the TLS settings for one dial. The files that the URL names are read each

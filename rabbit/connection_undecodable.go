@@ -10,7 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	headerlimits "github.com/settlemq/settle/internal/headers"
+	headerlimits "github.com/settlemq/settle/internal/format/headers"
 )
 
 // This file finds the headers of a received message that amqp091-go cannot decode, and moves their bytes

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // shortTimeout bounds waits that should end quickly, such as the clean-up after a failed Open.
@@ -84,7 +84,7 @@ func newConsumer(s *settings, ch *channel) *consumer {
 	}
 	c.window.init(s, ch.server)
 	c.policy.fallbackQueue = s.reg.FallbackDeadLetter
-	c.copies.fallback = brokerjobs.NewFallback(&s.reg, s.declareFallback)
+	c.copies.fallback = backend.NewFallback(&s.reg, s.declareFallback)
 	c.traits.ServerDeadLetters = c.serverMayKeep
 	c.traits.UntilClose = c.ordered
 	if s.isQuorum() || c.recv.typeUnknown {

@@ -8,7 +8,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file maps a verdict to the frame that applies it. It does no I/O.
@@ -148,8 +148,8 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 	if n := d.snoozesAfter(v); n > 0 {
 		out.msg.Headers[settle.HeaderSnoozes] = int64(n)
 	}
-	if n := crash.After(&d.Delivery, v); n > 0 {
-		out.msg.Headers[crash.Header] = int64(n)
+	if n := backend.CrashesAfter(&d.Delivery, v); n > 0 {
+		out.msg.Headers[backend.CrashHeader] = int64(n)
 	}
 	if v.Delay > 0 && p.delay != nil {
 		p.delay.send(p.queue, &out, v.Delay)
@@ -176,7 +176,7 @@ func (p *policy) smallerCopies(v settle.Verdict, d *delivery) (out []outgoing) {
 		from.mandatory = mandatory
 		return from
 	}
-	marks := []string{originExchangeHeader, originKeyHeader, countQueueHeader, crash.Header, settle.HeaderSnoozes, settle.HeaderDeadCause, settle.HeaderDeadAt}
+	marks := []string{originExchangeHeader, originKeyHeader, countQueueHeader, backend.CrashHeader, settle.HeaderSnoozes, settle.HeaderDeadCause, settle.HeaderDeadAt}
 	out = append(out, without(full, full.mandatory, marks...))
 	marks = append(marks, settle.HeaderDeadSource, settle.HeaderDeadAttempt)
 	if v.Action == settle.ActionDeadLetter {

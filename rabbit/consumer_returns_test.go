@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
@@ -178,7 +178,7 @@ func TestIsMovedBack_DistinguishesAShovelFromAReturn(t *testing.T) {
 func TestLoop_ParksAMessageThatReachesNoHandler(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
-	for name, headers := range map[string]amqp.Table{"malformed": {"h": nestedLists(maxFieldDepth + 1)}, "crashing": {crash.Header: int64(60)}} {
+	for name, headers := range map[string]amqp.Table{"malformed": {"h": nestedLists(maxFieldDepth + 1)}, "crashing": {backend.CrashHeader: int64(60)}} {
 		t.Run(name, func(t *testing.T) {
 			const limit = 3
 			l := newLoop(t, url, Quorum, 0)

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file holds the settings that all sources share, and validates them without the server.
@@ -387,7 +387,7 @@ func (s *settings) declaredQueue() (*Queue, error) {
 	case q.Name != "":
 		return taken("Name", "Queue")
 	case s.quorum && q.Kind != Quorum:
-		return taken(settingname.Kind, "the type of this source")
+		return taken(hook.SettingKind, "the type of this source")
 	case s.declaresLimit() && q.MaxDeliveries != 0:
 		return taken("MaxDeliveries", "Options.MaxAttempts")
 	case s.declaresLimit() && s.reg.DeadLetter != "" && q.DeadLetter != nil:

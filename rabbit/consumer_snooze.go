@@ -8,7 +8,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file applies settle.ActionSnooze. A snoozed message is replaced by a copy with the same attempt
@@ -90,7 +90,7 @@ func (c *consumer) retainSnoozed(d *delivery, v settle.Verdict) {
 	c.unpark(d)
 	next := c.successor(d)
 	next.snoozed = true
-	next.Crashes = crash.After(&d.Delivery, v)
+	next.Crashes = backend.CrashesAfter(&d.Delivery, v)
 	next.Snoozes = d.snoozesAfter(v)
 	c.outstanding.replace(d, next)
 }

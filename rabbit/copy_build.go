@@ -8,8 +8,8 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/reason"
 )
 
 // This file builds copies. AMQP cannot modify or delay a queued message, so a counted retry, a delay
@@ -31,7 +31,7 @@ const delayHeader = "x-delay"
 func stale(header string) bool {
 	switch header {
 	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader, movedHeader, settle.HeaderSnoozes,
-		crash.Header, markHeader:
+		backend.CrashHeader, markHeader:
 		return true
 	}
 	return recordsDeath(header)

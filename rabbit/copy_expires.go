@@ -11,7 +11,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file implements message expiry. The expiration property makes the server remove a message at
@@ -36,7 +36,7 @@ func (o *outgoing) setExpiry(d time.Duration, now time.Time) {
 	if o.msg.Headers == nil {
 		o.msg.Headers = make(amqp.Table, 2)
 	}
-	o.msg.Headers[settle.HeaderExpires] = lifetime.End(now, d)
+	o.msg.Headers[settle.HeaderExpires] = backend.Expiry(now, d)
 	delete(o.msg.Headers, settle.HeaderDeadSource) // forwarded too, and would disable the expiry
 	maps.DeleteFunc(o.msg.Headers, func(name string, _ any) bool { return recordsDeath(name) })
 	if d < longestServerDelay {
@@ -62,7 +62,7 @@ func (m *copyMaker) expires(headers amqp.Table) time.Time {
 			return time.Time{}
 		}
 	}
-	return lifetime.Read(at)
+	return backend.ReadExpiry(at)
 }
 
 // deadline returns when a received message expires, or the zero time. An expiration property does not
@@ -85,7 +85,7 @@ func (c *consumer) deadline(d *delivery) time.Time {
 func (d *delivery) keepDeadline(headers amqp.Table) {
 	switch {
 	case !d.Expires.IsZero():
-		headers[settle.HeaderExpires] = lifetime.End(d.Expires, 0)
+		headers[settle.HeaderExpires] = backend.Expiry(d.Expires, 0)
 	case d.native.Expiration == "0":
 		headers[settle.HeaderExpires] = time.Now().UnixMilli()
 	}

@@ -10,7 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file handles a delivery whose copy the server rejects. The delivery is settled in another way
@@ -142,7 +142,7 @@ func (c *consumer) retryInSession(d *delivery, v settle.Verdict, reason string) 
 	next.native.Headers = maps.Clone(d.native.Headers) // an observer may still read those of d
 	next.Headers = settle.Headers(next.native.Headers)
 	next.snoozed = true
-	next.Crashes = crash.After(&d.Delivery, v)
+	next.Crashes = backend.CrashesAfter(&d.Delivery, v)
 	next.counts.header += d.Attempt + 1 - next.Attempt
 	next.Attempt = d.Attempt + 1
 	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf(

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file publishes the copies of one Settle call. copy_failure.go handles those that fail.
@@ -22,10 +22,10 @@ const copyTimeout = 10 * time.Second
 type copyState struct {
 	publisher     copyPublisher
 	targets       *copyTargets
-	fallback      *brokerjobs.Fallback // may be nil
-	usesWaitQueue bool                 // see delay_keepalive.go
-	blocked       atomic.Bool          // NoticeBlocked was reported, and NoticeUnblocked not yet
-	releaseFailed atomic.Bool          // the copy of a released delivery failed during the stop
+	fallback      *backend.Fallback // may be nil
+	usesWaitQueue bool              // see delay_keepalive.go
+	blocked       atomic.Bool       // NoticeBlocked was reported, and NoticeUnblocked not yet
+	releaseFailed atomic.Bool       // the copy of a released delivery failed during the stop
 }
 
 // publishCopies publishes the copies of s.toCopy together. It adds each delivery whose copy is

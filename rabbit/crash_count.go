@@ -3,8 +3,8 @@ package rabbit
 import (
 	"fmt"
 
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file reads Delivery.Crashes for Options.MaxCrashes. Every retry is then a copy, so the server
@@ -22,12 +22,12 @@ func (s *settings) checkMaxCrashes() error {
 	switch {
 	case !s.countsCrashes():
 	case s.queueSettings.exclusive:
-		return s.configError(settingname.MaxCrashes, "a broadcast queue ends with its process, so no message returns after a crash", "remove MaxCrashes")
+		return s.configError(hook.SettingMaxCrashes, "a broadcast queue ends with its process, so no message returns after a crash", "remove MaxCrashes")
 	case s.singleActive():
-		return s.configError(settingname.MaxCrashes, "it moves interrupted messages to the end of the queue, which breaks the order of a single active consumer",
+		return s.configError(hook.SettingMaxCrashes, "it moves interrupted messages to the end of the queue, which breaks the order of a single active consumer",
 			"remove MaxCrashes, or use a queue without a single active consumer")
 	case s.delayedRetry.set():
-		return s.configError(settingname.MaxCrashes, "it republishes every retry, so DelayedRetry would not delay them", "replace DelayedRetry with Options.Backoff and DelayLevels")
+		return s.configError(hook.SettingMaxCrashes, "it republishes every retry, so DelayedRetry would not delay them", "replace DelayedRetry with Options.Backoff and DelayLevels")
 	case s.reg.DeadLetter == s.crashQueue().Name:
 		return s.configError("DeadLetter", "MaxCrashes uses that queue for interrupted messages", "name another queue")
 	}
@@ -36,7 +36,7 @@ func (s *settings) checkMaxCrashes() error {
 
 // checkCrashMargin rejects or warns about a delivery limit that crashes can exhaust.
 func (o *opening) checkCrashMargin(limit int) error {
-	ample := crash.Suspect + o.reg.MaxCrashes + 1
+	ample := backend.SuspectCrashes + o.reg.MaxCrashes + 1
 	fix := fmt.Sprintf("to rule that out, replace the queue with one whose limit is at least %d", ample)
 	reason := fmt.Sprintf("the queue's x-delivery-limit is %d, so crashes can dead-letter healthy prefetched messages", limit)
 	switch {
@@ -44,7 +44,7 @@ func (o *opening) checkCrashMargin(limit int) error {
 	case limit < limitMargin && o.useExisting:
 		o.warn("%s; %s", reason, fix)
 	case limit < limitMargin:
-		return o.configError(settingname.MaxCrashes, reason, fix)
+		return o.configError(hook.SettingMaxCrashes, reason, fix)
 	case limit < ample:
 		o.warn("%s if they follow each other too quickly for MaxCrashes to republish those messages; %s", reason, fix)
 	}
@@ -54,8 +54,8 @@ func (o *opening) checkCrashMargin(limit int) error {
 // takeCrashes removes the stored count from the headers of d, and returns its Delivery.Crashes.
 func (p *policy) takeCrashes(d *delivery) int {
 	headers := d.native.Headers
-	stored, _ := count(headers[crash.Header])
-	delete(headers, crash.Header)
+	stored, _ := count(headers[backend.CrashHeader])
+	delete(headers, backend.CrashHeader)
 	if !p.countsCrashes {
 		return 0
 	}
@@ -66,7 +66,7 @@ func (p *policy) takeCrashes(d *delivery) int {
 	case p.inCrashQueue || !d.native.Redelivered:
 		return stored
 	case p.quorum.Load():
-		return max(stored, min(stored+d.counts.server, crash.Suspect))
+		return max(stored, min(stored+d.counts.server, backend.SuspectCrashes))
 	}
 	return max(stored, 1)
 }

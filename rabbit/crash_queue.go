@@ -12,9 +12,9 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file implements Traits.StoreCrashes. A count in the consumed queue would not distinguish a
@@ -77,7 +77,7 @@ func (o *opening) openMarker(ctx context.Context, c *consumer) error {
 	m := &marker{session: c, queue: o.crashQueue().Name, turn: make(chan struct{}, 1), lastUsed: time.Now()}
 	if !o.state.everOpened.Load() {
 		if err := m.checkReadable(ctx, o.declarer()); err != nil && !isQueueDown(err) {
-			return o.nameSetting(settingname.MaxCrashes, declareError(o.name(), "reading queue "+strconv.Quote(m.queue), err))
+			return o.nameSetting(hook.SettingMaxCrashes, declareError(o.name(), "reading queue "+strconv.Quote(m.queue), err))
 		}
 	}
 	poll := &declarer{broker: o.broker, open: c.ch.conn.channel}
@@ -105,10 +105,10 @@ func (o *opening) ensureCrashQueue(ctx context.Context) error {
 	case !o.countsCrashes():
 		return nil
 	case o.declare:
-		return o.nameSetting(settingname.MaxCrashes, o.decl.queue(ctx, o.crashQueue()))
+		return o.nameSetting(hook.SettingMaxCrashes, o.decl.queue(ctx, o.crashQueue()))
 	}
 	q := o.crashQueue()
-	if err := o.toleratingDown(q.Name, o.requireQueue(ctx, settingname.MaxCrashes, q.Name)); err != nil || o.state.everOpened.Load() {
+	if err := o.toleratingDown(q.Name, o.requireQueue(ctx, hook.SettingMaxCrashes, q.Name)); err != nil || o.state.everOpened.Load() {
 		return err
 	}
 	difference := o.decl.compare(ctx, q)
@@ -124,7 +124,7 @@ func (o *opening) ensureCrashQueue(ctx context.Context) error {
 		return nil
 	}
 	return &settle.ConfigError{
-		Source: o.name(), Setting: settingname.MaxCrashes, Err: difference,
+		Source: o.name(), Setting: hook.SettingMaxCrashes, Err: difference,
 		Reason: fmt.Sprintf("the arguments of queue %q let the server drop interrupted messages", q.Name),
 		Fix:    "declare it as a quorum queue without a TTL, expiry or length limit, and from RabbitMQ 4.0 on with x-delivery-limit -1",
 	}
@@ -147,7 +147,7 @@ func (m *marker) exclusively(ctx context.Context, f func(context.Context) error)
 // store implements [settle.Traits.StoreCrashes].
 func (m *marker) store(ctx context.Context, of *settle.Delivery, n int) error {
 	d := of.Native.(*delivery)
-	if m.session.policy.quorum.Load() && max(n, d.Crashes+1) <= crash.Suspect {
+	if m.session.policy.quorum.Load() && max(n, d.Crashes+1) <= backend.SuspectCrashes {
 		return nil // the server's count is enough
 	}
 	if !m.session.settings.state.silent.admit(m.queue) {
@@ -225,7 +225,7 @@ func (m *marker) publish(ctx context.Context, d *delivery, n int, id string) err
 	o.key = m.queue
 	o.growth = markGrowth
 	o.msg.Expiration = "" // the crash queue would drop it silently
-	o.msg.Headers[crash.Header] = int64(n)
+	o.msg.Headers[backend.CrashHeader] = int64(n)
 	o.msg.Headers[markHeader] = id
 	c.settings.state.silent.route(&o, c.copies.publisher.broker)
 	out := []outgoing{o}
@@ -314,7 +314,7 @@ func (m *marker) applyToMark(ctx context.Context, mark *delivery, v settle.Verdi
 	if errors.Is(err, settle.ErrSessionLost) && !m.session.isClosed() {
 		return m.markLost(err)
 	}
-	if err == nil && mark.Crashes >= crash.Suspect {
+	if err == nil && mark.Crashes >= backend.SuspectCrashes {
 		_ = m.exclusively(ctx, mark.owner.ch.flush) // the frame is written, so the verdict cannot be repeated
 	}
 	return err

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
@@ -85,7 +85,7 @@ func (f *crashFixture) restart(c *consumer) *consumer {
 
 // suspect publishes a message with a count of 2, and receives it.
 func (f *crashFixture) suspect(c *consumer) *settle.Delivery {
-	publishTo(f.t, f.ch, f.queue, amqp.Publishing{Headers: amqp.Table{crash.Header: int64(2), countQueueHeader: f.queue, originKeyHeader: "eu"}})
+	publishTo(f.t, f.ch, f.queue, amqp.Publishing{Headers: amqp.Table{backend.CrashHeader: int64(2), countQueueHeader: f.queue, originKeyHeader: "eu"}})
 	return receive(f.t, c, 1)[0]
 }
 
@@ -99,10 +99,10 @@ func TestMaxCrashes_CountsOnlyTheRunningMessage(t *testing.T) {
 			for _, d := range receive(t, c, 2) {
 				assert.Equal(t, 1, d.Attempt)
 				assert.Equal(t, f.queue, d.Key)
-				assert.NotContains(t, d.Headers, crash.Header)
+				assert.NotContains(t, d.Headers, backend.CrashHeader)
 				assert.NotContains(t, d.Headers, markHeader)
 				if d.ID == "prefetched" {
-					assert.LessOrEqual(t, d.Crashes, crash.Suspect)
+					assert.LessOrEqual(t, d.Crashes, backend.SuspectCrashes)
 					continue
 				}
 				require.Equal(t, crashes, d.Crashes)
@@ -142,7 +142,7 @@ func TestMaxCrashes_VerdictsApplyToTheMark(t *testing.T) {
 		apply(settle.Verdict{Action: settle.ActionRetry})
 		expect(0, 2, 0)
 		apply(settle.Verdict{Action: settle.ActionDeadLetter})
-		assert.NotContains(t, drain(t, f.ch, f.queue+".dead", 1)[0].Headers, crash.Header)
+		assert.NotContains(t, drain(t, f.ch, f.queue+".dead", 1)[0].Headers, backend.CrashHeader)
 		apply(settle.Verdict{Action: settle.ActionDrop})
 		if f.quorum {
 			assert.Equal(t, "rejected", drain(t, f.ch, f.queue+".dead", 1)[0].Headers[settle.HeaderDeadCause])
@@ -192,7 +192,7 @@ func TestMaxCrashes_ConcurrentSessions(t *testing.T) {
 	}
 	interrupted := make([]amqp.Publishing, messages)
 	for i := range interrupted {
-		interrupted[i] = amqp.Publishing{Body: fmt.Append(nil, i), Headers: amqp.Table{crash.Header: int64(1), countQueueHeader: f.queue}}
+		interrupted[i] = amqp.Publishing{Body: fmt.Append(nil, i), Headers: amqp.Table{backend.CrashHeader: int64(1), countQueueHeader: f.queue}}
 	}
 	publishTo(t, f.ch, f.queue, interrupted...)
 	eventually(t, func() bool { return len(seen.deliveries()) >= messages }, "all messages are handled")

@@ -16,7 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file decodes dead letters, whether settle, the server or another program made them.
@@ -171,7 +171,7 @@ func (q *deadLetters) replacement(d *amqp.Delivery, mark int) amqp.Publishing {
 	p := baseCopy(d, 5)
 	p.Expiration = d.Expiration
 	for name, v := range d.Headers {
-		if recordsDeath(name) || name == dueHeader || name == settle.HeaderSnoozes || name == crash.Header {
+		if recordsDeath(name) || name == dueHeader || name == settle.HeaderSnoozes || name == backend.CrashHeader {
 			p.Headers[name] = v
 		}
 	}

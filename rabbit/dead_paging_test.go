@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // limitedDeadQueue returns a dead-letter queue whose delivery limit makes listings move its

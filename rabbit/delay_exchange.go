@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // DelayedExchange delays messages in an exchange of the delayed-message plugin, named
@@ -37,7 +37,7 @@ func (DelayedExchange) open(ctx context.Context, o *opening) error {
 		err = o.decl.hasExchange(ctx, o.name(), exchange.Name)
 	}
 	var config *settle.ConfigError
-	if errors.As(err, &config) && config.Setting == settingname.Kind {
+	if errors.As(err, &config) && config.Setting == hook.SettingKind {
 		return &settle.ConfigError{
 			Source: o.name(), Setting: "Delay",
 			Reason: "DelayedExchange needs the delayed-message plugin, which the server (" + o.decl.ch.server.String() + ") does not have",

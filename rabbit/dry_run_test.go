@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/dryrun"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 func TestPublisher_WithholdsTheJobsOfADryRun(t *testing.T) {
@@ -19,9 +19,9 @@ func TestPublisher_WithholdsTheJobsOfADryRun(t *testing.T) {
 	broker, err := New(Config{URLs: []string{"amqp://" + silent.Addr().String()}})
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, broker.Close(t.Context())) }()
-	run := new(dryrun.Run)
+	run := new(hook.DryRun)
 	run.Add("done", nil)
-	ctx, cancel := context.WithCancel(dryrun.With(t.Context(), run))
+	ctx, cancel := context.WithCancel(hook.WithDryRun(t.Context(), run))
 	cancel() // a call that tries to send fails
 	publisher := &Publisher{Broker: broker, RoutingKey: "spare"}
 	assert.NoError(t, publisher.Publish(ctx, settle.Message{Type: "done"}))

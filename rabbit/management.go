@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file reads queues and policies from the management API. It sends only GET requests.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file finds the policies that can lose or strand the messages of a source.
@@ -125,7 +125,7 @@ func overflowHazards(q *managedQueue) (all []hazard) {
 
 // risks returns one risk for each policy that harms any of the queues. Its pattern excludes only the
 // harmed queues, because another may depend on the policy, for example for its dead-letter exchange.
-func (u usedQueues) risks(queues []managedQueue, policies []serverPolicy) (all []backlog.Risk) {
+func (u usedQueues) risks(queues []managedQueue, policies []serverPolicy) (all []backend.Risk) {
 	var consumed managedQueue
 	if i := slices.IndexFunc(queues, func(q managedQueue) bool { return q.Name == u.consumed }); i >= 0 {
 		consumed = queues[i]
@@ -154,7 +154,7 @@ func (u usedQueues) risks(queues []managedQueue, policies []serverPolicy) (all [
 		if p.operator {
 			label = "operator " + label
 		}
-		all = append(all, backlog.Risk{Name: label, Text: fmt.Sprintf(
+		all = append(all, backend.Risk{Name: label, Text: fmt.Sprintf(
 			"%s is unsafe for %s: %s; to exclude these queues, change its pattern to '^(?!(%s)$).*(%s)'",
 			label, joinDistinct(names, ", "), joinDistinct(effects, ", and "), joinDistinct(patterns, "|"), p.Pattern)})
 	}
@@ -167,7 +167,7 @@ func joinDistinct(items []string, separator string) string {
 }
 
 // review reads the queues of a source, and returns them with the risks of their policies.
-func (m *management) review(ctx context.Context, u usedQueues) ([]managedQueue, []backlog.Risk, error) {
+func (m *management) review(ctx context.Context, u usedQueues) ([]managedQueue, []backend.Risk, error) {
 	ctx, cancel := managementContext(ctx)
 	defer cancel()
 	queues, err := m.queues(ctx, u.pattern())
@@ -181,12 +181,12 @@ func (m *management) review(ctx context.Context, u usedQueues) ([]managedQueue, 
 	return queues, u.risks(queues, policies), nil
 }
 
-// riskReader returns the function for backlog.Details.Risks, or nil without the management API.
-func (b *Broker) riskReader(queue, deadLetter string) func(context.Context) ([]backlog.Risk, error) {
+// riskReader returns the function for backend.DepthDetails.Risks, or nil without the management API.
+func (b *Broker) riskReader(queue, deadLetter string) func(context.Context) ([]backend.Risk, error) {
 	if b.management == nil {
 		return nil
 	}
-	return func(ctx context.Context) ([]backlog.Risk, error) {
+	return func(ctx context.Context) ([]backend.Risk, error) {
 		_, risks, err := b.management.review(ctx, usedQueues{consumed: queue, deadLetter: deadLetter})
 		return risks, err
 	}

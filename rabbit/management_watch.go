@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file checks the policies of a session's queues. It runs in the background, so that a slow
@@ -61,7 +61,7 @@ func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter
 	defer reporter.Set()
 	began := time.Now()
 	used := usedQueues{consumed: s.queue, deadLetter: s.reg.DeadLetter, maxAttempts: s.reg.MaxAttempts, copiesRetries: s.counted()}
-	var reported []backlog.Risk
+	var reported []backend.Risk
 	var levels expiringLevels
 	for ctx.Err() == nil {
 		queues, risks, err := api.review(ctx, used)

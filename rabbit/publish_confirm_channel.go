@@ -12,7 +12,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // returnHeader carries a serial number that matches a basic.return to its mandatory message. It is a
@@ -225,7 +225,7 @@ func (p *confirmChannel) resolve(o *outgoing) {
 			}
 			o.err = fmt.Errorf("rabbit: exchange %q, key %q: %w (%s): %s", o.exchange, o.key, settle.ErrUnroutable, reason, why)
 			if o.exchange == "" {
-				o.err = missing.Mark(o.err)
+				o.err = backend.MarkMissing(o.err)
 			}
 		}
 	case p.IsClosed():

@@ -8,8 +8,8 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
-	headerlimits "github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/backend"
+	headerlimits "github.com/settlemq/settle/internal/format/headers"
 )
 
 // toTable converts headers to a new AMQP table, and adds the message key.
@@ -46,7 +46,7 @@ func stripForwarded(table amqp.Table) {
 	delete(table, originKeyHeader)
 	delete(table, dueHeader)
 	delete(table, returnHeader)
-	delete(table, crash.Header)
+	delete(table, backend.CrashHeader)
 	delete(table, settle.HeaderSnoozes)
 }
 

@@ -10,7 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file interprets the error with which the server closes a publishing channel or connection.
@@ -165,7 +165,7 @@ func (r *rejection) fail(o *outgoing) {
 	if r.fix == "" {
 		o.err = settle.Permanent(fmt.Errorf("rabbit: exchange %q, key %q: %w", o.exchange, o.key, &settle.RefusedError{Reason: r.reason, Err: r.err}))
 		if r.err.Code == amqp.AccessRefused || r.err.Code == amqp.NotFound {
-			o.err = missing.Mark(o.err)
+			o.err = backend.MarkMissing(o.err)
 		}
 		return
 	}

@@ -14,8 +14,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/exacttype"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // keyHeader carries settle.Message.Key, which the protocol has no field for.
@@ -74,7 +73,7 @@ type Publisher struct {
 	delayTargets delayTargets
 }
 
-type publisherMark = exacttype.Mark[Publisher]
+type publisherMark = backend.ExactType[Publisher]
 
 var _ settle.Publisher = (*Publisher)(nil)
 
@@ -215,7 +214,7 @@ func (p *Publisher) encode(m *settle.Message, now time.Time) (outgoing, error) {
 	case m.Priority < 0 || m.Priority > math.MaxUint8:
 		return o, fmt.Errorf("rabbit: priority %d is not between 0 and 255", m.Priority)
 	}
-	if err := lifetime.Check(m); err != nil {
+	if err := backend.CheckLifetime(m); err != nil {
 		return o, fmt.Errorf("rabbit: %w", err)
 	}
 	headers, err := toTable(m.Headers, m.Key)

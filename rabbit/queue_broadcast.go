@@ -14,7 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // BroadcastQueue is a source that gives every instance of a service its own copy of each message
@@ -167,12 +167,12 @@ func (q *BroadcastQueue) Depth(ctx context.Context, deadLetter string) (settle.D
 }
 
 // DetailedDepth is like Depth, with the further figures that the settle command and the web UI show.
-func (q *BroadcastQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backlog.Details, error) {
+func (q *BroadcastQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backend.DepthDetails, error) {
 	q.mu.Lock()
 	name := q.queue
 	q.mu.Unlock()
 	if name == "" {
-		return settle.Depth{}, backlog.Details{}, fmt.Errorf("%s: the queue exists only while its subscription runs", q.Name())
+		return settle.Depth{}, backend.DepthDetails{}, fmt.Errorf("%s: the queue exists only while its subscription runs", q.Name())
 	}
 	return depth(ctx, q.Broker, name, deadLetter, nil, nil)
 }

@@ -7,7 +7,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
@@ -19,7 +19,7 @@ func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Dep
 }
 
 // DetailedDepth is like Depth, with the further figures that the settle command and the web UI show.
-func (q *ClassicQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backlog.Details, error) {
+func (q *ClassicQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backend.DepthDetails, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay, &q.state)
 }
 
@@ -33,12 +33,12 @@ func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Dept
 }
 
 // DetailedDepth is like Depth, with the further figures that the settle command and the web UI show.
-func (q *QuorumQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backlog.Details, error) {
+func (q *QuorumQueue) DetailedDepth(ctx context.Context, deadLetter string) (settle.Depth, backend.DepthDetails, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay, &q.state)
 }
 
 // depth reads the depth of a queue. source is nil if the queue cannot have a crash queue.
-func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay, source *sourceState) (d settle.Depth, details backlog.Details, err error) {
+func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay, source *sourceState) (d settle.Depth, details backend.DepthDetails, err error) {
 	if b == nil {
 		return d, details, &settle.ConfigError{Source: queueName(queue), Setting: "Broker", Reason: "is nil", Fix: "set it to the result of rabbit.New"}
 	}

@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/sqlexec"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/sqlexec"
 )
 
 // This file makes a QuorumQueue the target of an enqueue or a schedule.
 
-var _ brokerjobs.Source = (*QuorumQueue)(nil)
+var _ backend.JobSource = (*QuorumQueue)(nil)
 
 // Publish enqueues messages to the queue, as a [Publisher] with the source's Delay does. Call
 // [QuorumQueue.Prepare] first, unless the queue exists. It is safe for concurrent use, and
@@ -26,7 +26,7 @@ func (q *QuorumQueue) Publish(ctx context.Context, msgs ...settle.Message) error
 		return q.Check(forOptions(q, settle.Options{}))
 	}
 	defer q.Broker.enqueueWaits.Watch(q.Broker.logger, q)()
-	err := brokerjobs.Publish(ctx, q, q.publisher(), q.checkDelay, msgs)
+	err := backend.PublishJobs(ctx, q, q.publisher(), q.checkDelay, msgs)
 	if errors.Is(err, settle.ErrUnroutable) {
 		return fmt.Errorf("%w; the app's Prepare declares the queue and its wait queues", err)
 	}
@@ -37,7 +37,7 @@ func (q *QuorumQueue) Publish(ctx context.Context, msgs ...settle.Message) error
 // transaction commits, so a failure in between repeats a run under the same ID. For any other caller it
 // returns a permanent error: use an outbox to enqueue in a transaction.
 func (q *QuorumQueue) PublishIn(ctx context.Context, _ sqlexec.Execer, msgs ...settle.Message) error {
-	return brokerjobs.PublishScheduled(ctx, q, msgs)
+	return backend.PublishScheduled(ctx, q, msgs)
 }
 
 // Wake does nothing. The target of a schedule must have it.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/format/headers"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file validates a topology without the server. It rejects declarations that the server would
@@ -55,7 +55,7 @@ func (e *Exchange) check() []error {
 	r := problems{source: fmt.Sprintf("rabbit: exchange %q", e.Name)}
 	r.name("Name", e.Name)
 	if e.Kind == "" {
-		r.add(settingname.Kind, "is empty", "use rabbit.Direct, Fanout, Topic or Headers, or a plugin's kind")
+		r.add(hook.SettingKind, "is empty", "use rabbit.Direct, Fanout, Topic or Headers, or a plugin's kind")
 	}
 	if e.Alternate != "" && e.Alternate == e.Name {
 		r.add("Alternate", "names the exchange itself, so unroutable messages would be dropped silently", "name another exchange")
@@ -69,7 +69,7 @@ func (e *Exchange) check() []error {
 
 // queueFields are the arguments that have a field in Queue.
 var queueFields = map[string]string{
-	"x-queue-type":              settingname.Kind,
+	"x-queue-type":              hook.SettingKind,
 	"x-message-ttl":             "TTL",
 	"x-expires":                 "Expires",
 	"x-max-length":              "MaxLength",
@@ -118,7 +118,7 @@ func (q *Queue) check() []error {
 			r.add("MaxDeliveries", "a classic queue does not count deliveries", "use Kind: rabbit.Quorum, or settle.Options.MaxAttempts")
 		}
 	default:
-		r.add(settingname.Kind, fmt.Sprintf("unknown %v", q.Kind), "use rabbit.Quorum or rabbit.Classic")
+		r.add(hook.SettingKind, fmt.Sprintf("unknown %v", q.Kind), "use rabbit.Quorum or rabbit.Classic")
 	}
 	if dl := q.DeadLetter; dl != nil {
 		q.checkDeadLetter(&r, dl)

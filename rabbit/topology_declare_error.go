@@ -11,7 +11,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // The server's error texts, as measured on 3.10 and 4.3.
@@ -50,7 +50,7 @@ func declareError(source, object string, err error) error {
 	}
 	switch {
 	case strings.Contains(reply.Reason, "unknown exchange type"):
-		return final(settingname.Kind, fmt.Sprintf("unknown exchange type for %s", object), "enable the plugin that provides it, or use another kind")
+		return final(hook.SettingKind, fmt.Sprintf("unknown exchange type for %s", object), "enable the plugin that provides it, or use another kind")
 	case reply.Code == amqp.AccessRefused && strings.HasPrefix(object, "queue ") && reExchangeDenied.MatchString(reply.Reason):
 		m := reExchangeDenied.FindStringSubmatch(reply.Reason)
 		return final("DeadLetter", fmt.Sprintf("permission denied: %s cannot dead-letter to exchange %q", object, m[1]), grantWriteHint(m))

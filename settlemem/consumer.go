@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/format/record"
 )
 
 // consumer implements settle.Consumer for one session, from Open until Close or Sever. The queue's mu
@@ -311,7 +311,7 @@ func (c *consumer) settleError(d *settle.Delivery, err error) error {
 // the queue's mu.
 func (c *consumer) settle(d *delivery, v settle.Verdict) *message {
 	q := c.queue
-	d.message.crashes = crash.After(&d.Delivery, v)
+	d.message.crashes = backend.CrashesAfter(&d.Delivery, v)
 	if v.Action != settle.ActionRelease {
 		d.message.delayEnd = v.Due
 	}

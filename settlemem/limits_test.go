@@ -12,7 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/format/headers"
 	"github.com/settlemq/settle/settlemem"
 )
 

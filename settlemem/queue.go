@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/util/backoff"
 )
 
 // Queue is a queue of a [Broker]. It implements [settle.Source] and [settle.Publisher].

@@ -31,8 +31,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/format/headers"
 )
 
 // Broker is a set of in-memory queues. The zero value is ready to use. Set its fields before the
@@ -143,7 +143,7 @@ func (q *Queue) publish(ctx context.Context, _ settle.Place, msgs []settle.Messa
 
 // checkPublish returns the reason why the queue rejects a message, or nil.
 func (q *Queue) checkPublish(m *settle.Message) error {
-	if err := lifetime.Check(m); err != nil {
+	if err := backend.CheckLifetime(m); err != nil {
 		return settle.Permanent(fmt.Errorf("%s: %w", q.Name(), err))
 	}
 	if err := headers.Check(m.Headers); err != nil {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -49,7 +49,7 @@ func (q *Queue) claimKey(m *message) bool {
 	}
 	switch owner := q.keys.owners[u.Key]; {
 	case owner == nil, !owner.inFlight && !owner.expires.IsZero() && !time.Now().Before(owner.expires):
-	case lifetime.WhileWaiting(u) && !q.waits(owner):
+	case backend.HoldsKeyWhileWaiting(u) && !q.waits(owner):
 		if u.Replace {
 			owner.superseded = true
 			m.predecessor = owner

@@ -12,8 +12,8 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/ops/countcache"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/job"
 )
 

@@ -8,7 +8,7 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/triage"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/dryrun"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 var opSend = semconv.MessagingOperationName("send")
@@ -36,7 +36,7 @@ func (t *Telemetry) publish(next settle.PublishFunc) settle.PublishFunc {
 		if len(msgs) == 0 {
 			return next(ctx, to, msgs)
 		}
-		if dryrun.Is(ctx) { // a batch stores the trace for its completion jobs
+		if hook.IsDryRun(ctx) { // a batch stores the trace for its completion jobs
 			if traces {
 				for i := range msgs {
 					t.inject(ctx, &msgs[i])

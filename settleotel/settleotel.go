@@ -64,8 +64,8 @@ import (
 	notraces "go.opentelemetry.io/otel/trace/noop"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/triage"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // scope is the instrumentation scope of all spans and metrics.

@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file tests the crash counts of Options.MaxCrashes. Queue.Sever imitates each crash. The case
@@ -23,7 +23,7 @@ type crashRun struct {
 func caseCrashes(c *testCase) {
 	r := c.startCrashRun()
 	r.checkFirstCrash()
-	for r.d.Crashes <= crash.Suspect+1 { // only StoreCrashes reaches these counts, and twice in a row
+	for r.d.Crashes <= backend.SuspectCrashes+1 { // only StoreCrashes reaches these counts, and twice in a row
 		r.checkStoredCrash()
 	}
 	r.checkUndone(settle.Verdict{Action: settle.ActionRelease}, "a release")
@@ -122,7 +122,7 @@ func (r *crashRun) checkFirstCrash() {
 		// A Sever that clears a lease, instead of letting it expire, looks the same with a correct source.
 		r.c.skipCrashes("the source does not count the lease that Queue.Sever ended as a crash")
 	}
-	r.expect("a crash", attempt, 1, crash.Suspect)
+	r.expect("a crash", attempt, 1, backend.SuspectCrashes)
 	if !sessionLost {
 		r.moveTo(r.c.queue.Source, "the next session")
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // session wraps a Consumer that a case calls directly, without a runtime. It lives until the case

@@ -8,8 +8,8 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/settlemq/settle/internal/throttle"
-	"github.com/settlemq/settle/internal/uitoken"
+	"github.com/settlemq/settle/internal/ops/uitoken"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 // This file decides who may use the UI at all.

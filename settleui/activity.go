@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

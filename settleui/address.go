@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/reason"
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/reason"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"

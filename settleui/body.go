@@ -6,7 +6,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/ops/display"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq/control"
@@ -22,7 +22,7 @@ import (
 type brokerQueue struct {
 	settle.Source
 	depth   func() settle.Depth
-	details backlog.Details
+	details backend.DepthDetails
 	err     error
 }
 
@@ -30,9 +30,9 @@ func (q *brokerQueue) Depth(context.Context, string) (settle.Depth, error) {
 	return settle.Depth{Unsettled: new(999)}, q.err
 }
 
-func (q *brokerQueue) DetailedDepth(context.Context, string) (settle.Depth, backlog.Details, error) {
+func (q *brokerQueue) DetailedDepth(context.Context, string) (settle.Depth, backend.DepthDetails, error) {
 	if q.err != nil {
-		return settle.Depth{}, backlog.Details{}, q.err
+		return settle.Depth{}, backend.DepthDetails{}, q.err
 	}
 	return q.depth(), q.details, nil
 }
@@ -44,7 +44,7 @@ func sourcesOf(q *brokerQueue) func(context.Context) ([]control.Watched, error) 
 
 func TestBroker_RowHasTheDetailsWhileAllConsumersAreDown(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
-		q := &brokerQueue{details: backlog.Details{Consumers: new(0), Retrying: new(4)}, depth: func() settle.Depth {
+		q := &brokerQueue{details: backend.DepthDetails{Consumers: new(0), Retrying: new(4)}, depth: func() settle.Depth {
 			return settle.Depth{Ready: new(121), Delayed: new(6), InWork: new(0), Age: new(2 * time.Minute)}
 		}}
 		v := newDatabase(t).standalone(settleui.Options{Sources: sourcesOf(q)})

@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/reason"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -7,7 +7,7 @@ import (
 	"net/http"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/ops/display"
 )
 
 // The overrides that the UI names for deadletter.ErrMayLoseData. Viewing a page has none of its own,

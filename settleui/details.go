@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/format/headers"
+	"github.com/settlemq/settle/internal/ops/display"
 )
 
 // details is the part that the pages of a job and of a dead letter share. Its texts, other than the

@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
 )
 
 // This file explains why a filter is invalid, or may not find what was pasted into it.

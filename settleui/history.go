@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/countcache"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

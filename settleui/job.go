@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
 )
 

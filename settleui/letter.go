@@ -16,8 +16,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/display"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

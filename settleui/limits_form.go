@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/limitinput"
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
+	"github.com/settlemq/settle/internal/ops/userinput"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -20,17 +20,17 @@ import (
 // limitInput is the content of the form that sets a limit. Effect is "exempt", or else "limit" or empty.
 type limitInput struct {
 	Effect, By, Header, Key string
-	limitinput.Amounts
+	userinput.Amounts
 	Confirmed string // a key whose outer spaces the operator has confirmed
 }
 
 // limitLabels are the labels of the form's fields.
-var limitLabels = limitinput.Names{By: `"Applies to"`, Key: `"Only this value"`, Concurrency: `"Concurrency"`, Rate: `"Rate per second"`, Burst: `"Burst"`}
+var limitLabels = userinput.LimitNames{By: `"Applies to"`, Key: `"Only this value"`, Concurrency: `"Concurrency"`, Rate: `"Rate per second"`, Burst: `"Burst"`}
 
 var errOuterSpaces = errors.New("nothing was changed: the value has outer spaces")
 
 func inputOf(l control.Limit) limitInput {
-	in := limitInput{By: string(l.By), Key: l.Key, Amounts: limitinput.Of(l)}
+	in := limitInput{By: string(l.By), Key: l.Key, Amounts: userinput.AmountsOf(l)}
 	if name, ok := headerOf(l.By); ok {
 		in.By = "header"
 		in.Header = name
@@ -43,7 +43,7 @@ func inputOf(l control.Limit) limitInput {
 
 func readLimitInput(r *http.Request) limitInput {
 	field := func(name string) string { return strings.TrimSpace(r.PostFormValue(name)) }
-	amounts := limitinput.Amounts{Concurrency: field("concurrency"), Rate: field("rate"), Burst: field("burst")}
+	amounts := userinput.Amounts{Concurrency: field("concurrency"), Rate: field("rate"), Burst: field("burst")}
 	return limitInput{field("effect"), field("by"), field("header"), r.PostFormValue("key"), amounts, r.PostFormValue("confirmed")}
 }
 

@@ -3,8 +3,8 @@ package settleui
 import (
 	"context"
 
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/ops/display"
 	"github.com/settlemq/settle/sqlq"
 )
 

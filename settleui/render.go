@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/triage/stored"
+	"github.com/settlemq/settle/internal/ops/triage/stored"
 	"github.com/settlemq/settle/sqlq"
 )
 

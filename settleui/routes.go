@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/display"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -255,7 +255,7 @@ func statusOf(err error) int {
 		return http.StatusForbidden
 	case errors.As(err, new(lossError)):
 		return http.StatusConflict
-	case input, errors.Is(err, errors.ErrUnsupported), isConfig && config.Setting == settingname.After:
+	case input, errors.Is(err, errors.ErrUnsupported), isConfig && config.Setting == hook.SettingAfter:
 		return http.StatusBadRequest
 	case isConfig && config.Err == nil: // a setting of this process, such as the zone of a schedule
 		return http.StatusInternalServerError

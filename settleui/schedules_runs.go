@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq"
 )
 

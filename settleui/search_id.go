@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )

@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
 )
 

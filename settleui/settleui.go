@@ -53,8 +53,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/uitoken"
+	"github.com/settlemq/settle/internal/ops/uitoken"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
-	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/countcache"
+	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -42,7 +42,7 @@ type summary struct {
 	known    []sqlq.JobCount
 	dead     int          // the exact number of dead letters, or 0 if it is unknown
 	depth    settle.Depth // summarize sets it unless the queue is a table
-	details  backlog.Details
+	details  backend.DepthDetails
 	depthErr error
 }
 
@@ -173,10 +173,10 @@ func (s *summary) readDepth(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var d settle.Depth
-	var details backlog.Details
+	var details backend.DepthDetails
 	var err error
 	if source, ok := s.source.(settle.DepthSource); ok {
-		d, details, err = backlog.Read(ctx, source, s.deadLetter)
+		d, details, err = backend.ReadDepth(ctx, source, s.deadLetter)
 	} else if s.box != nil {
 		d, err = s.box.Depth(ctx)
 	}
@@ -210,7 +210,7 @@ func (s summary) Consumers() string {
 
 // countsOf converts the figures that a broker reports. Only Kafka separates retries from other delayed
 // messages.
-func countsOf(d settle.Depth, details backlog.Details) (known []sqlq.JobCount) {
+func countsOf(d settle.Depth, details backend.DepthDetails) (known []sqlq.JobCount) {
 	counts := map[sqlq.JobState]*int{sqlq.JobReady: d.Ready, sqlq.JobScheduled: d.Delayed, sqlq.JobRunning: d.InWork, sqlq.JobDead: d.Dead}
 	if d.Delayed != nil && details.Retrying != nil {
 		counts[sqlq.JobRetrying] = details.Retrying

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 

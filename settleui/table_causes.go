@@ -5,7 +5,7 @@ import (
 	"errors"
 	"net/http"
 
-	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/ops/action"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 var errNacked = errors.New("settlewatermill: the handler called Nack")
@@ -77,12 +77,12 @@ func publishOutput(d *settle.Delivery, publisher message.Publisher, topic string
 // temporaryIfMissing returns the error of a publish of n messages. Those that failed for a missing topic or
 // permission are no longer marked as permanent.
 func temporaryIfMissing(err error, n int) error {
-	if !missing.Is(err) || errors.Is(err, settle.ErrUnroutable) {
+	if !backend.IsMissing(err) || errors.Is(err, settle.ErrUnroutable) {
 		return err
 	}
 	result := &settle.PublishError{Total: n}
 	for i, err := range settle.PublishErrors(err, n) {
-		if refused, ok := errors.AsType[*settle.RefusedError](err); ok && missing.Is(err) {
+		if refused, ok := errors.AsType[*settle.RefusedError](err); ok && backend.IsMissing(err) {
 			err = refused
 		}
 		if err != nil {

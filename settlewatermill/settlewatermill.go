@@ -16,7 +16,7 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/format/headers"
 )
 
 // uuidHeader is where Watermill's default marshalers store Message.UUID.

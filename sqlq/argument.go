@@ -1,6 +1,6 @@
 package sqlq
 
-import "github.com/settlemq/settle/internal/search"
+import "github.com/settlemq/settle/internal/ops/search"
 
 // ArgumentEquals returns a value for [JobFilter].Argument that selects the jobs whose arguments have exactly this
 // value at a path, such as Customer or Items[0].SKU. Use it whenever the value is data. It also suits the

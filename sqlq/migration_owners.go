@@ -3,7 +3,7 @@ package sqlq
 import (
 	"slices"
 
-	"github.com/settlemq/settle/sqlq/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file adapts the migrations of queues that share a table. Each table, column and index belongs
@@ -19,7 +19,7 @@ type owners map[object]int
 // shares a table, they include steps that build the indexes of its first step online.
 func (o owners) register(steps Migrations, position int) Migrations {
 	for _, m := range steps {
-		if m.step == nil || o[object{m.step.Table, migration.TableObject}] != 0 {
+		if m.step == nil || o[object{m.step.Table, schemastep.TableObject}] != 0 {
 			continue
 		}
 		for _, name := range m.step.Objects {
@@ -41,7 +41,7 @@ func (o owners) register(steps Migrations, position int) Migrations {
 
 // shares reports whether a step changes a table that another argument owns.
 func (o owners) shares(m Migration, position int) bool {
-	return m.step != nil && o[object{m.step.Table, migration.TableObject}] != position
+	return m.step != nil && o[object{m.step.Table, schemastep.TableObject}] != position
 }
 
 // missingIndexes returns a step for each index of creation that the table lacks, unless one of steps
@@ -64,7 +64,7 @@ func (o owners) missingIndexes(creation Migration, steps Migrations) Migrations 
 func (m Migrations) supersede(index object) bool {
 	return slices.ContainsFunc(m, func(s Migration) bool {
 		return s.step != nil && s.step.Table == index.table &&
-			slices.ContainsFunc(s.step.Changes, func(c migration.Change) bool { return c.Supersedes == index.name })
+			slices.ContainsFunc(s.step.Changes, func(c schemastep.Change) bool { return c.Supersedes == index.name })
 	})
 }
 
@@ -85,13 +85,13 @@ func (o owners) verification(steps Migrations, position int) Migrations {
 	if checks == nil {
 		return nil
 	}
-	script := migration.Script{Up: checks}
-	m := newMigration(migration.Step{
-		Version: migration.VerifyVersion,
+	script := schemastep.Script{Up: checks}
+	m := newMigration(schemastep.Step{
+		Version: schemastep.VerifyVersion,
 		Name:    last.Name + "_check",
 		Table:   last.step.Table,
 		Guard:   last.step.Guard,
-		Changes: []migration.Change{{Plain: script, Resumable: script}},
+		Changes: []schemastep.Change{{Plain: script, Resumable: script}},
 	})
 	m.addedAfter = last.addedAfter
 	return Migrations{m}

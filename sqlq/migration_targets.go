@@ -5,14 +5,14 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/sqlq/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file links migrations to the tables that they build, which is what Migrate works from.
 
 func init() {
-	migration.SetTarget = func(steps, target any) { steps.(Migrations).setTarget(target) }
-	migration.Targets = func(steps any) ([]any, error) { return steps.(Migrations).targets() }
+	schemastep.SetTarget = func(steps, target any) { steps.(Migrations).setTarget(target) }
+	schemastep.Targets = func(steps any) ([]any, error) { return steps.(Migrations).targets() }
 }
 
 func (m Migrations) setTarget(target any) {

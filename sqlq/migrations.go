@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // Migration is one versioned step of a table's schema.
@@ -26,18 +26,18 @@ type Migration struct {
 	// NoTransaction reports that the single statement of Up cannot run in a transaction.
 	NoTransaction bool
 
-	addedAfter *int            // see [Migrations.AddedAfter]
-	step       *migration.Step // what Up and Down were made from; nil if unknown
-	replaced   Migrations      // see [Migrations.Baseline]
-	target     any             // see [migration.SetTarget]
-	targetUp   []string        // the original Up, if step is nil
+	addedAfter *int             // see [Migrations.AddedAfter]
+	step       *schemastep.Step // what Up and Down were made from; nil if unknown
+	replaced   Migrations       // see [Migrations.Baseline]
+	target     any              // see [schemastep.SetTarget]
+	targetUp   []string         // the original Up, if step is nil
 }
 
 func init() {
-	migration.Export = func(s migration.Step) any { return newMigration(s) }
+	schemastep.Export = func(s schemastep.Step) any { return newMigration(s) }
 }
 
-func newMigration(s migration.Step) Migration {
+func newMigration(s schemastep.Step) Migration {
 	plain := s.Plain()
 	return Migration{Version: s.Version, Name: s.Name, Up: plain.Up, Down: plain.Down, NoTransaction: s.NoTransaction, step: &s}
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -9,8 +9,8 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -24,7 +24,7 @@ type brokerQueue struct {
 	named   bool // by an argument, so it must be readable
 	jobs    jobTopics
 	depth   settle.Depth
-	details backlog.Details
+	details backend.DepthDetails
 	err     error
 	deadErr error // why the dead letters could not be counted
 }
@@ -141,7 +141,7 @@ func (q *brokerQueue) read(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	dead := cmp.Or(q.DeadLetter, topicsOf(q.Source.Place())[0]+deadSuffix)
-	q.depth, q.details, q.err = backlog.Read(ctx, q.Source, dead)
+	q.depth, q.details, q.err = backend.ReadDepth(ctx, q.Source, dead)
 	switch {
 	case q.err == nil && q.details.Missing:
 		q.err = usageErrorf("%s does not exist; check the name", q.Source.Name())
@@ -155,7 +155,7 @@ func (q *brokerQueue) read(ctx context.Context) {
 			q.deadErr = q.err
 		}
 		q.DeadLetter = ""
-		q.depth, q.details, q.err = backlog.Read(ctx, q.Source, "")
+		q.depth, q.details, q.err = backend.ReadDepth(ctx, q.Source, "")
 	}
 }
 

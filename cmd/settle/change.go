@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/display"
 )
 
 // This file confirms and applies a change to jobs or dead letters. Package action selects and changes them.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/format/tableprefix"
 	"github.com/settlemq/settle/internal/records"
-	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/ops/display"
 )
 
 // deadList is `settle dead list`.

@@ -14,7 +14,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/ops/action"
 )
 
 // deadEdit is `settle dead edit`.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/countcache"
+	"github.com/settlemq/settle/internal/ops/triage"
 )
 
 // depthFormat prints the counts of one queue. The zero value prints them as exact, as for a broker.

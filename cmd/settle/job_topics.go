@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/pulsar"
 )
 
@@ -32,7 +32,7 @@ func findJobTopics(ctx context.Context, b brokerServer, p settle.Place, dead str
 	defer cancel()
 	// probe reports neither result during an outage, which the command's own request then reports.
 	probe := func(topic string) (readable, absent bool) {
-		_, details, err := backlog.Read(ctx, b.source(settle.Place{Queue: topic, Subscription: p.Subscription}), "")
+		_, details, err := backend.ReadDepth(ctx, b.source(settle.Place{Queue: topic, Subscription: p.Subscription}), "")
 		readable = err == nil && !details.Missing
 		absent = details.Missing || isRejection(err)
 		found.interrupted = found.interrupted || !readable && !absent

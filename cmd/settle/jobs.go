@@ -14,10 +14,10 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/search"
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/search"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -376,7 +376,7 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 		}
 		page, from, err := q.read(ctx, query)
 		erase()
-		if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.After {
+		if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == hook.SettingAfter {
 			return "", errAfter
 		}
 		if err != nil && (len(sel.States) > 0 || !errors.Is(err, errors.ErrUnsupported)) {

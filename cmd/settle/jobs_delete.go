@@ -10,8 +10,8 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/ops/action"
 )
 
 // jobsDelete is `settle jobs delete`.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
 )
 

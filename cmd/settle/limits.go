@@ -10,8 +10,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/internal/limitinput"
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
+	"github.com/settlemq/settle/internal/ops/userinput"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -57,8 +57,8 @@ func sameLimit(l control.Limit) func(control.Limit) bool {
 }
 
 // newLimitOf returns the limit that the flags of `settle limits set` describe, and its amounts as typed.
-func newLimitOf(cmd *cli.Command) (control.Limit, limitinput.Amounts, error) {
-	amounts := limitinput.Amounts{Concurrency: cmd.String("concurrency"), Rate: cmd.String("rate"), Burst: cmd.String("burst")}
+func newLimitOf(cmd *cli.Command) (control.Limit, userinput.Amounts, error) {
+	amounts := userinput.Amounts{Concurrency: cmd.String("concurrency"), Rate: cmd.String("rate"), Burst: cmd.String("burst")}
 	l, err := limitOf(cmd)
 	l, invalid := amounts.Parse(l)
 	isEmpty := func(flag string) bool { return cmd.IsSet(flag) && cmd.String(flag) == "" } // an unset shell variable
@@ -76,7 +76,7 @@ func newLimitOf(cmd *cli.Command) (control.Limit, limitinput.Amounts, error) {
 	return l, amounts, err
 }
 
-var limitFlags = limitinput.Names{By: "-by", Key: "-key", Concurrency: "-concurrency", Rate: "-rate", Burst: "-burst"}
+var limitFlags = userinput.LimitNames{By: "-by", Key: "-key", Concurrency: "-concurrency", Rate: "-rate", Burst: "-burst"}
 
 // limitsSet is `settle limits set`.
 func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
@@ -108,7 +108,7 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 }
 
 // lossError rejects a limit that omits amounts of the one that it replaces.
-func lossError(losses []limitinput.Loss, replaced control.Limit) error {
+func lossError(losses []userinput.Loss, replaced control.Limit) error {
 	if len(losses) == 0 {
 		return nil
 	}

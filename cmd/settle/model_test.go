@@ -15,8 +15,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/format/headers"
+	"github.com/settlemq/settle/internal/ops/reason"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq"
 )

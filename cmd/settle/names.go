@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/spelling"
+	"github.com/settlemq/settle/internal/ops/spelling"
 )
 
 // This file catches mistyped queue names on backends where any name works. A table cannot distinguish

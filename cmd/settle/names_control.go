@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
-	"github.com/settlemq/settle/internal/tableprefix"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -113,7 +113,7 @@ func mayExist(ctx context.Context, b brokerServer, p settle.Place) bool {
 }
 
 func isMissing(ctx context.Context, b brokerServer, p settle.Place) bool {
-	_, details, _ := backlog.Read(ctx, b.source(p), "")
+	_, details, _ := backend.ReadDepth(ctx, b.source(p), "")
 	return details.Missing
 }
 

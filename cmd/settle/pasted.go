@@ -6,7 +6,7 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/search"
 )
 
 // pasteHintsOf explains the filters that may have been pasted with extra characters. They apply as given,

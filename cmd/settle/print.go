@@ -13,8 +13,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/jedib0t/go-pretty/v6/text"
 
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/reason"
 )
 
 // This file formats output. Message content is untrusted, so characters that move the cursor or change

@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/records"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/pulsar"
 )
 

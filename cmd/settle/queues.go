@@ -13,8 +13,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/display"
 	"github.com/settlemq/settle/sqlq"
 )
 

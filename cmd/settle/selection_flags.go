@@ -7,8 +7,8 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/reason"
 	"github.com/settlemq/settle/sqlq"
 )
 

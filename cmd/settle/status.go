@@ -11,9 +11,9 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -96,7 +96,7 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 			r.server.close()
 		}
 	}()
-	if err := s.readControl(sqlcall.Once(ctx), r, ctl); err != nil {
+	if err := s.readControl(hook.SQLOnce(ctx), r, ctl); err != nil {
 		return err
 	}
 	r.fail(s.readServer(ctx, r))

@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/triage"
-	"github.com/settlemq/settle/internal/triage/stored"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/ops/triage"
+	"github.com/settlemq/settle/internal/ops/triage/stored"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -100,7 +100,7 @@ func (r *statusReport) addDepth(name string, q control.Watched, d settle.Depth) 
 }
 
 func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport) error {
-	found, err := s.findTables(sqlcall.Once(ctx), uiTables{}, t, r.skip)
+	found, err := s.findTables(hook.SQLOnce(ctx), uiTables{}, t, r.skip)
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

@@ -16,8 +16,8 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/ops/triage"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq/control"
 )

@@ -10,8 +10,8 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/internal/loopback"
-	"github.com/settlemq/settle/internal/uitoken"
+	"github.com/settlemq/settle/internal/ops/uitoken"
+	"github.com/settlemq/settle/internal/ops/userinput"
 	"github.com/settlemq/settle/settleui"
 )
 
@@ -50,7 +50,7 @@ func loopbackAddress(text string) (string, error) {
 	switch {
 	case err != nil:
 		return "", usageErrorf("invalid -listen %q; write 127.0.0.1:8080", text)
-	case !loopback.Is(text):
+	case !userinput.IsLoopback(text):
 		return "", usageErrorf("-listen %q is not a loopback address, and the UI has no TLS; write 127.0.0.1:%s, and use an SSH tunnel or -auth-proxy", text, port)
 	case strings.EqualFold(host, "localhost"):
 		host = "127.0.0.1"
@@ -92,5 +92,5 @@ func (a uiAccess) handler(o settleui.Options) http.Handler {
 // answersAs reports whether the UI has that Host. Otherwise a web page could read the UI by pointing its
 // own name at the loopback address (DNS rebinding). Any port is accepted, for tunnels.
 func (a uiAccess) answersAs(host string) bool {
-	return loopback.Is(host) || a.proxy != nil && strings.EqualFold((&url.URL{Host: host}).Hostname(), a.proxy.Hostname())
+	return userinput.IsLoopback(host) || a.proxy != nil && strings.EqualFold((&url.URL{Host: host}).Hostname(), a.proxy.Hostname())
 }

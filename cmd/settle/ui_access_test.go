@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/uitoken"
+	"github.com/settlemq/settle/internal/ops/uitoken"
 )
 
 // uiClient keeps cookies and follows redirects, like a browser.

@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/ops/uitoken"
 	"github.com/settlemq/settle/internal/testkit/services"
-	"github.com/settlemq/settle/internal/uitoken"
 )
 
 // program is the shop or the warehouse, as a process that can be killed and restarted.

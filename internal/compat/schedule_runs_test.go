@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq"
@@ -101,7 +101,7 @@ type brokerQueue struct {
 }
 
 func (q *brokerQueue) PublishIn(ctx context.Context, _ engine.Execer, msgs ...settle.Message) error {
-	return brokerjobs.PublishScheduled(ctx, q, msgs)
+	return backend.PublishScheduled(ctx, q, msgs)
 }
 
 func (q *brokerQueue) Publish(_ context.Context, msgs ...settle.Message) error {

@@ -28,9 +28,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/format/headers"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
@@ -99,12 +98,12 @@ func find[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) (jobs [
 // requireNotRouted fails the test if the type's default destination has one of its jobs.
 func requireNotRouted[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) {
 	t.Helper()
-	to := typed.DestinationOf(typ)
+	to := hook.DestinationOf(typ)
 	if to == "" {
 		return
 	}
 	all, err := pendingAt(context.Background(), queue, to)
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.Group {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == hook.SettingGroup {
 		return // the table holds only one queue
 	}
 	if err != nil {

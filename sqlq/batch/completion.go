@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -45,7 +45,7 @@ func (s *store) checkCompletion(m *settle.Message) error {
 	case m.Expires > 0 && !l.Has(schema.RoleExpiresAt):
 		return errors.New("it expires, but the table has no ExpiresAt column; remove job.Expires")
 	}
-	return cmp.Or(lifetime.Check(m), l.Misfit(schema.RoleGroup, m.To), l.Misfit(schema.RoleKey, m.Key), l.Misfit(schema.RolePriority, int64(m.Priority)),
+	return cmp.Or(backend.CheckLifetime(m), l.Misfit(schema.RoleGroup, m.To), l.Misfit(schema.RoleKey, m.Key), l.Misfit(schema.RolePriority, int64(m.Priority)),
 		l.Misfit(schema.RolePayload, s.db.Dialect.Body(l.Column(schema.RolePayload), m.Body)))
 }
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admin"
@@ -140,7 +140,7 @@ func (s *store) memberPage(ctx context.Context, id, deadTable string, q MemberQu
 		last, hasPrefix := strings.CutPrefix(q.After, prefix)
 		args["after"], err = s.layout.Column(schema.RoleID).ParseID(last)
 		if err != nil || !hasPrefix {
-			return nil, "", settle.Permanent(s.reject(settingname.After, fmt.Sprintf("invalid position %.40q", q.After), "pass the next value of the previous page"))
+			return nil, "", settle.Permanent(s.reject(hook.SettingAfter, fmt.Sprintf("invalid position %.40q", q.After), "pass the next value of the previous page"))
 		}
 		// The index of batches is not in the order of the ids, so it is read for all members. Most pages are in the next rows.
 		all := fmt.Sprintf("%s AND %s > %s", sources[0], rowID, s.layout.In(schema.RoleID, ":after"))

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/dryrun"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
@@ -39,10 +39,10 @@ func (c *watchedContext) Value(key any) any {
 var errDryRun = settle.Permanent(fmt.Errorf("batch: dry run for the headers of completion jobs; skip it with settle.IsDryRun: %w", context.Canceled))
 
 // beginDryRun returns middleware that passes run to all later middleware.
-func beginDryRun(run *dryrun.Run) settle.PublishMiddleware {
+func beginDryRun(run *hook.DryRun) settle.PublishMiddleware {
 	return func(next settle.PublishFunc) settle.PublishFunc {
 		return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
-			return next(dryrun.With(ctx, run), to, msgs)
+			return next(hook.WithDryRun(ctx, run), to, msgs)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func (s *store) through(ctx context.Context, all []settle.PublishMiddleware, msg
 func (s *store) captureContext(ctx context.Context, d *definition) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	run := new(dryrun.Run)
+	run := new(hook.DryRun)
 	chain := []settle.PublishMiddleware{beginDryRun(run)}
 	for _, middleware := range s.db.Middleware {
 		chain = append(chain, middleware, endDryRun(ctx, cancel)) // after each, because one may hide the error

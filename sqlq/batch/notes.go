@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/overtime"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
@@ -30,7 +30,7 @@ func (bs *Batches) runOnPool(ctx context.Context, doing string, work func(contex
 	try := func(ctx context.Context) error {
 		return bs.run(ctx, bs.db.DB, doing, func(s *store) error { return work(ctx, s) })
 	}
-	inHandler := ctx.Value(overtime.Key) != nil && ctx.Done() != nil
+	inHandler := ctx.Value(hook.TimedHandlerKey) != nil && ctx.Done() != nil
 	if !inHandler {
 		return try(ctx)
 	}

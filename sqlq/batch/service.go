@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -36,7 +36,7 @@ var _ settle.Service = (*Batches)(nil)
 // failures are logged, reported and retried. Once the service has read its tables, they do not fail
 // [settle.Runtime.Ready]. Every 30 s, it reports [Batches.Stalled] to the runtime.
 func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
-	start, end := database.Admit(sqlcall.Once(ctx), bs.db, admission.Chore, bs.Name(), callTimeout)
+	start, end := database.Admit(hook.SQLOnce(ctx), bs.db, admission.Chore, bs.Name(), callTimeout)
 	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
 	end()
 	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient && ctx.Err() == nil {

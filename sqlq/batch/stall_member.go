@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/ops/display"
 	"github.com/settlemq/settle/sqlq"
 )
 

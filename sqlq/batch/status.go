@@ -11,8 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -112,7 +111,7 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 		return nil, "", bs.reject("State", fmt.Sprintf("%q is not a state of a batch", q.State), fmt.Sprintf("use one of %v", States()))
 	}
 	if schema.InvalidText(q.After) != "" { // PostgreSQL cannot compare it
-		return nil, "", bs.reject(settingname.After, fmt.Sprintf("invalid position %.40q", q.After), "pass the next value of the previous page")
+		return nil, "", bs.reject(hook.SettingAfter, fmt.Sprintf("invalid position %.40q", q.After), "pass the next value of the previous page")
 	}
 	where := "1 = 1"
 	limit := pageSize(q.Limit)
@@ -195,7 +194,7 @@ func (s *store) row(ctx context.Context, id string) (row, error) {
 		}
 		return rows[0], nil
 	})
-	if errors.Is(err, ErrNotFound) && !errors.Is(err, sqlcall.ErrReplica) {
+	if errors.Is(err, ErrNotFound) && !errors.Is(err, hook.ErrReplica) {
 		err = settle.Permanent(err)
 	}
 	return r, err

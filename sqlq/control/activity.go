@@ -8,10 +8,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/tableprefix"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
 )
 
 const maxUnhandled = 20 // job types per subscription
@@ -20,11 +19,11 @@ const maxUnhandled = 20 // job types per subscription
 type activity struct {
 	mu        sync.Mutex // guards the fields below
 	tally     tally
-	types     typed.Types          // of the router that last had a delivery, which the handler may wrap
+	types     hook.JobTypes        // of the router that last had a delivery, which the handler may wrap
 	unhandled map[string]time.Time // when each type without a handler last arrived
 }
 
-func (g *queueGate) Count(s gate.Settled) {
+func (g *queueGate) Count(s hook.Settled) {
 	var c Counts
 	switch action := settle.Action(s.Action); {
 	case action == settle.ActionRelease:

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backlog"
-	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/countcache"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/panics"
+	"github.com/settlemq/settle/internal/util/throttle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
@@ -159,7 +159,7 @@ func (r *reporter) recordDepth(ctx context.Context, name string, q depthSource, 
 func (r *reporter) readDepth(ctx context.Context, name string, q depthSource) (settle.Depth, error) {
 	read := func(deadLetter string) (settle.Depth, error) {
 		return callWith(ctx, q.values, func(ctx context.Context) (settle.Depth, error) {
-			d, _, err := backlog.Read(ctx, q.Source, deadLetter)
+			d, _, err := backend.ReadDepth(ctx, q.Source, deadLetter)
 			return d, err
 		})
 	}

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/countcache"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -70,14 +70,14 @@ func (s *store) countedRows(ctx context.Context, source any, deadLetter string) 
 	return digest(fmt.Sprintf("%q", []string{home, t.Name, t.GroupValue, deadLetter}))
 }
 
-// SharedDepth implements [gate.Gate]. It ignores the samples of this process, so the metrics of a single
+// SharedDepth implements [hook.Gate]. It ignores the samples of this process, so the metrics of a single
 // process are current.
-func (g *queueGate) SharedDepth(ctx context.Context, maxAge time.Duration) (gate.Reading, bool) {
+func (g *queueGate) SharedDepth(ctx context.Context, maxAge time.Duration) (hook.GateReading, bool) {
 	c := g.control
 	sub := g.subscription()
 	rows := c.store.countedRows(ctx, sub.Source(), sub.DeadLetter())
 	if rows == "" {
-		return gate.Reading{}, false
+		return hook.GateReading{}, false
 	}
 	s := c.latestSample(ctx, g.member.Queue)
 	c.reports.mu.Lock()
@@ -86,9 +86,9 @@ func (g *queueGate) SharedDepth(ctx context.Context, maxAge time.Duration) (gate
 	now := c.store.now()
 	lacksDead := s.Dead == nil && sub.DeadLetter() != ""
 	if s.Shared == nil || s.Shared.Of != rows || own || lacksDead || now.Sub(s.At).Abs() >= maxAge {
-		return gate.Reading{}, false
+		return hook.GateReading{}, false
 	}
-	r := gate.Reading{Counts: symptom.Counts{Delayed: s.Shared.Delayed, Dead: s.Dead, Age: s.Age}, Taken: time.Now().Add(s.At.Sub(now))}
+	r := hook.GateReading{Counts: symptom.Counts{Delayed: s.Shared.Delayed, Dead: s.Dead, Age: s.Age}, Taken: time.Now().Add(s.At.Sub(now))}
 	if !s.Shared.Counted.IsZero() {
 		r.Counted = time.Now().Add(s.Shared.Counted.Sub(now))
 	}

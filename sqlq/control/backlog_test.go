@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/ops/countcache"
 	"github.com/settlemq/settle/internal/testkit/memtest"
 	"github.com/settlemq/settle/settlemem"
 )

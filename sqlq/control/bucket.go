@@ -13,8 +13,8 @@ import (
 	"unicode/utf16"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/symptom"
 )
 
 // This file has the stored form of the history.

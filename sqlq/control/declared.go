@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq"
 )
 

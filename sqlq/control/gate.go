@@ -9,10 +9,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/runctx"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -27,10 +26,10 @@ const (
 	maxHold = 10 * time.Minute
 )
 
-// queueGate implements gate.Gate for one subscription.
+// queueGate implements hook.Gate for one subscription.
 type queueGate struct {
 	control *Control
-	member  gate.Member[*settle.Delivery]
+	member  hook.GateMember[*settle.Delivery]
 	id      string // the holder id
 	queueID string // the id of the queue's row, and the parent of its usage rows
 	kick    chan struct{}
@@ -38,7 +37,7 @@ type queueGate struct {
 	stopped chan struct{}
 
 	activity   activity
-	values     runctx.Values // of Run, which may select a tenant
+	values     hook.RunValues // of Run, which may select a tenant
 	invalidRow *symptom.Reporter
 	closed     bool // guarded by reports.mu
 
@@ -52,7 +51,7 @@ type queueGate struct {
 	revision  int64 // summed over state.ids()
 	state     queueState
 	rules     rules
-	session   gate.Session
+	session   hook.GateSession
 	scopes    map[scopeKey]*scope
 	passes    []*pass
 	waiting   []*pass // in order of arrival
@@ -71,13 +70,13 @@ type queueGate struct {
 }
 
 // Join implements [settle.Control]. Only the runtime calls it.
-func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (gate.Gate[*settle.Delivery], error) {
+func (c *Control) Join(ctx context.Context, m hook.GateMember[*settle.Delivery]) (hook.Gate[*settle.Delivery], error) {
 	logs.Inherit(ctx, c.logger)
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
 	g := &queueGate{
-		control: c, member: m, id: schema.NewID(), queueID: digest(m.Queue), throttle: gate.NoThrottle,
+		control: c, member: m, id: schema.NewID(), queueID: digest(m.Queue), throttle: hook.NoThrottle,
 		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
 		invalidRow: symptom.NewReporter(ctx),
 	}
@@ -104,7 +103,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	}
 	c.recordSource(ctx, g)
 	g.activity.unhandled = make(map[string]time.Time)
-	g.values = runctx.Of(ctx)
+	g.values = hook.RunValuesOf(ctx)
 	c.reports.track(g, true)
 	running, stop := context.WithCancel(g.values)
 	g.stop = stop
@@ -113,7 +112,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	return g, nil
 }
 
-func (g *queueGate) Use(s gate.Session) {
+func (g *queueGate) Use(s hook.GateSession) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.session = s
@@ -121,7 +120,7 @@ func (g *queueGate) Use(s gate.Session) {
 	g.dispatch(time.Now())
 }
 
-func (g *queueGate) Pass() gate.Pass[*settle.Delivery] {
+func (g *queueGate) Pass() hook.Pass[*settle.Delivery] {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := &pass{gate: g, decided: make(chan struct{}, 1)}
@@ -129,7 +128,7 @@ func (g *queueGate) Pass() gate.Pass[*settle.Delivery] {
 	return p
 }
 
-func (g *queueGate) Status() gate.Status {
+func (g *queueGate) Status() hook.GateStatus {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if err := g.err(); err != nil && len(g.rules.fields) > 0 {
@@ -137,13 +136,13 @@ func (g *queueGate) Status() gate.Status {
 		if g.staysReady() {
 			err = symptom.Tolerate(err)
 		}
-		return gate.Status{Limited: true, Err: err, Since: g.failing}
+		return hook.GateStatus{Limited: true, Err: err, Since: g.failing}
 	}
 	now := time.Now()
 	whole := g.scopes[scopeKey{}]
 	blocked := slices.ContainsFunc(g.waiting, func(p *pass) bool { return p.blocker(now) != nil })
 	limited := blocked || len(g.excluded) > 0 || whole != nil && whole.full(1, now)
-	return gate.Status{Limited: limited, TooManyKeys: now.Sub(g.overflow) < overflowLasts}
+	return hook.GateStatus{Limited: limited, TooManyKeys: now.Sub(g.overflow) < overflowLasts}
 }
 
 // staysReady reports whether the queue's failure leaves the process ready. It is false during an outage,
@@ -178,12 +177,12 @@ func (g *queueGate) err() error {
 	return g.pollErr
 }
 
-// pass implements gate.Pass.
+// pass implements hook.Pass.
 type pass struct {
 	gate      *queueGate
 	decided   chan struct{} // receives a token when the pass stops waiting
 	batch     []*settle.Delivery
-	decisions []gate.Decision
+	decisions []hook.Decision
 	needs     []need // of the admitted part of batch
 	received  time.Time
 	since     time.Time // when it began to wait
@@ -198,10 +197,10 @@ type need struct {
 	messages int
 }
 
-func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery, received time.Time) []gate.Decision {
+func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery, received time.Time) []hook.Decision {
 	g := p.gate
 	g.mu.Lock()
-	p.decisions = append(p.decisions[:0], make([]gate.Decision, len(batch))...)
+	p.decisions = append(p.decisions[:0], make([]hook.Decision, len(batch))...)
 	if len(g.rules.fields) == 0 {
 		g.mu.Unlock()
 		return p.decisions
@@ -243,8 +242,8 @@ func (p *pass) abandon() {
 	g.waiting = slices.Delete(g.waiting, i, i+1)
 	p.addWaiter(-1)
 	for i := range p.decisions {
-		if p.decisions[i].Kind == gate.Admitted {
-			p.decisions[i].Kind = gate.Abandoned
+		if p.decisions[i].Kind == hook.Admitted {
+			p.decisions[i].Kind = hook.Abandoned
 		}
 	}
 }
@@ -287,7 +286,7 @@ func (p *pass) Release() {
 	p.holding = false
 	p.lost = false
 	p.used = false
-	if len(g.waiting) > 0 || len(g.excluded) > 0 || g.throttle != gate.NoThrottle {
+	if len(g.waiting) > 0 || len(g.excluded) > 0 || g.throttle != hook.NoThrottle {
 		g.dispatch(time.Now())
 	}
 }
@@ -315,7 +314,7 @@ func (p *pass) findNeeds() {
 	g := p.gate
 	p.needs = p.needs[:0]
 	for i, d := range p.batch {
-		if p.decisions[i].Kind != gate.Admitted {
+		if p.decisions[i].Kind != hook.Admitted {
 			continue
 		}
 		for _, by := range g.rules.fields {
@@ -490,17 +489,17 @@ func (g *queueGate) request(p *pass, now time.Time) bool {
 
 func (p *pass) deferAll(delay time.Duration) {
 	for i := range p.decisions {
-		p.decisions[i] = gate.Decision{Kind: gate.Deferred, Delay: delay}
+		p.decisions[i] = hook.Decision{Kind: hook.Deferred, Delay: delay}
 	}
 }
 
 // deferScope defers the deliveries of p that belong to s.
 func (g *queueGate) deferScope(p *pass, s *scope) {
 	for i, d := range p.batch {
-		if p.decisions[i].Kind != gate.Admitted || s.by.keyOf(d) != s.key {
+		if p.decisions[i].Kind != hook.Admitted || s.by.keyOf(d) != s.key {
 			continue
 		}
-		p.decisions[i] = gate.Decision{Kind: gate.Deferred}
+		p.decisions[i] = hook.Decision{Kind: hook.Deferred}
 		// A message keeps its position if the source will not return it again for now. One that keeps
 		// returning excluded messages gets a delay as well.
 		s.deferredAfterwards++

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -83,15 +83,15 @@ func TestWaiting_EndsBeforeTheBrokersTimeout(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, sqltest.SQLite)
 	f.limit(Limit{Concurrency: 1})
-	g, err := f.ctl.Join(t.Context(), gate.Member[*settle.Delivery]{Queue: "jobs", Workers: 2, Batch: 1, Logger: silent, Pause: func(bool) {}})
+	g, err := f.ctl.Join(t.Context(), hook.GateMember[*settle.Delivery]{Queue: "jobs", Workers: 2, Batch: 1, Logger: silent, Pause: func(bool) {}})
 	require.NoError(t, err)
 	defer g.Close()
 	old := time.Now().Add(-maxHold)
 	batch := []*settle.Delivery{{}}
 	running := g.Pass()
 	defer running.Release()
-	assert.Equal(t, gate.Admitted, running.Acquire(t.Context(), batch, old)[0].Kind)
-	assert.Equal(t, gate.Deferred, g.Pass().Acquire(t.Context(), batch, old)[0].Kind)
+	assert.Equal(t, hook.Admitted, running.Acquire(t.Context(), batch, old)[0].Kind)
+	assert.Equal(t, hook.Deferred, g.Pass().Acquire(t.Context(), batch, old)[0].Kind)
 }
 
 func TestTables_KeepTheirOrderUnderALimit(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file keeps a source from delivering messages that could not start. The caller of each method
@@ -50,13 +50,13 @@ func (g *queueGate) announceExclusions() {
 		return
 	}
 	g.announce = false
-	var all []gate.Exclusion
+	var all []hook.Exclusion
 	for _, s := range g.excluded {
 		header := s.by.header()
-		i := slices.IndexFunc(all, func(e gate.Exclusion) bool { return e.Header == header })
+		i := slices.IndexFunc(all, func(e hook.Exclusion) bool { return e.Header == header })
 		if i < 0 {
 			i = len(all)
-			all = append(all, gate.Exclusion{Header: header})
+			all = append(all, hook.Exclusion{Header: header})
 		}
 		all[i].Values = append(all[i].Values, s.key)
 	}
@@ -66,7 +66,7 @@ func (g *queueGate) announceExclusions() {
 // adjustThrottle bounds the claims of a queue table while a limit on the whole queue binds. A
 // claimed row that waited in the process would lose an attempt in a crash.
 func (g *queueGate) adjustThrottle(now time.Time) {
-	bound := gate.NoThrottle
+	bound := hook.NoThrottle
 	whole := g.scopes[scopeKey{}]
 	switch {
 	case g.session.Exclude == nil || len(g.rules.fields) == 0:

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/spelling"
+	"github.com/settlemq/settle/internal/ops/spelling"
 )
 
 // This file reads and changes the state of queues by name, and detects mistyped names.

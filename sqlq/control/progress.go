@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/sqlq"
 )
 

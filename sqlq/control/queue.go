@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
@@ -139,7 +139,7 @@ func isInvalidRow(err error) bool { return errors.As(err, new(invalidRowError)) 
 const maxConflicts = 100
 
 // errSeemsUnchanged reports an edit that changes nothing in a row that may be outdated.
-var errSeemsUnchanged = fmt.Errorf("control: cannot tell whether the change is needed: %w; connect to the primary", sqlcall.ErrReplica)
+var errSeemsUnchanged = fmt.Errorf("control: cannot tell whether the change is needed: %w; connect to the primary", hook.ErrReplica)
 
 // isCurrent reports whether the primary confirms a queue's row. A privileged user can reach the primary on a
 // server that looks like a replica.

@@ -7,9 +7,8 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
@@ -19,7 +18,7 @@ import (
 
 // registration is one queue's part of that. The fields after member are set by [Control.registerTogether].
 type registration struct {
-	member gate.Member[*settle.Delivery]
+	member hook.GateMember[*settle.Delivery]
 	former []text
 	isNew  bool
 	snap   snapshot     // of all queues, after the insert
@@ -31,7 +30,7 @@ var insertTask = outage.Task{Name: "recording several queues together", Effect: 
 // register records the member's queue. It returns the queue's former names, and a snapshot with the queue's
 // row and the row plainID. The write may fail if the queue is already known, so that a consumer with read
 // access obeys its pause.
-func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery], plainID string) (former []text, _ snapshot, err error) {
+func (c *Control) register(ctx context.Context, m hook.GateMember[*settle.Delivery], plainID string) (former []text, _ snapshot, err error) {
 	r := &registration{member: m}
 	work := database.SharedWork(ctx, c.store.DB, admission.Call{Class: admission.Start, Table: c.store.Name}, maxIDs, c.registerTogether)
 	if c.store.DB.SessionsVary {
@@ -58,7 +57,7 @@ func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery],
 
 // registerTogether inserts the rows of the new queues, and sets the fields of each registration.
 func (c *Control) registerTogether(ctx context.Context, batch []*registration) error {
-	ctx = sqlcall.Once(ctx)
+	ctx = hook.SQLOnce(ctx)
 	var warnings []error
 	if !c.checked.Load() {
 		warnings = c.store.PoolWarnings(ctx)

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/runctx"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/throttle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -45,13 +45,13 @@ type reports struct {
 	stop    func()       // ends the reporter and waits for its last report; nil without one
 	id      string       // the Worker.ID of the latest reporter
 
-	callers []*runctx.Values // of the holders, runtimes first
-	values  runctx.Values    // of the first caller; it stays for the last report
+	callers []*hook.RunValues // of the holders, runtimes first
+	values  hook.RunValues    // of the first caller; it stays for the last report
 }
 
 // addCaller lets reports use the values of ctx, which may select a tenant, until remove is called.
 func (r *reports) addCaller(ctx context.Context, isRuntime bool) (remove func()) {
-	caller := new(runctx.Of(ctx))
+	caller := new(hook.RunValuesOf(ctx))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if isRuntime {
@@ -63,7 +63,7 @@ func (r *reports) addCaller(ctx context.Context, isRuntime bool) (remove func())
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.callers = slices.DeleteFunc(r.callers, func(other *runctx.Values) bool { return other == caller })
+		r.callers = slices.DeleteFunc(r.callers, func(other *hook.RunValues) bool { return other == caller })
 		if len(r.callers) > 0 {
 			r.values = *r.callers[0]
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/engine"
 )

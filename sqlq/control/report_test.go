@@ -16,10 +16,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -373,7 +373,7 @@ func TestReports_UseTheClockOfTheDatabase(t *testing.T) {
 
 func TestCount_DoesNotAllocate(t *testing.T) {
 	g := new(queueGate)
-	s := gate.Settled{Type: "email", Action: uint8(settle.ActionAck), Duration: time.Millisecond}
+	s := hook.Settled{Type: "email", Action: uint8(settle.ActionAck), Duration: time.Millisecond}
 	assert.Zero(t, testing.AllocsPerRun(1000, func() { g.Count(s) }))
 }
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file resolves a plain name, such as "orders", to a control name, such as "jobs/orders". A change to a

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )

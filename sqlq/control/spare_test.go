@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 func TestSpare_DistantLimitDelaysNothing(t *testing.T) {
@@ -26,7 +26,7 @@ func TestSpare_DistantLimitDelaysNothing(t *testing.T) {
 				return 5 * time.Millisecond
 			}}
 			ctl := New(db, Options{Logger: silent})
-			delays := func(p gate.Pass[*settle.Delivery]) bool {
+			delays := func(p hook.Pass[*settle.Delivery]) bool {
 				defer p.Release()
 				began := time.Now()
 				p.Acquire(t.Context(), []*settle.Delivery{{Type: "mail"}}, began)
@@ -34,9 +34,9 @@ func TestSpare_DistantLimitDelaysNothing(t *testing.T) {
 				f.advance(10 * time.Millisecond)
 				return delayed
 			}
-			passes := make([]gate.Pass[*settle.Delivery], processes)
+			passes := make([]hook.Pass[*settle.Delivery], processes)
 			for i := range passes {
-				g, err := ctl.Join(t.Context(), gate.Member[*settle.Delivery]{Queue: "jobs", Workers: 8, Batch: 1, Logger: silent, Pause: func(bool) {}})
+				g, err := ctl.Join(t.Context(), hook.GateMember[*settle.Delivery]{Queue: "jobs", Workers: 8, Batch: 1, Logger: silent, Pause: func(bool) {}})
 				require.NoError(t, err)
 				defer g.Close()
 				passes[i] = g.Pass()

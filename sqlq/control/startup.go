@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 )
 
@@ -18,7 +18,7 @@ var startBackoff = settle.Backoff{Base: 100 * time.Millisecond, Max: 2 * time.Se
 func (c *Control) awaitDatabase(ctx context.Context, call func(context.Context) error) error {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, preset.StartTimeout)
+		ctx, cancel = context.WithTimeout(ctx, hook.DefaultStartTimeout)
 		defer cancel()
 	}
 	retry := outage.Retry{

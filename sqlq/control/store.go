@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
@@ -159,7 +159,7 @@ func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids
 // may have just a replica.
 func (s *store) readLatest(ctx context.Context, parent string, ids ...string) (snap snapshot, lagging bool, err error) {
 	snap, err = s.readOn(ctx, database.PrimaryIfAny(s.DB), parent, ids...)
-	if lagging = errors.Is(err, sqlcall.ErrReplica); lagging {
+	if lagging = errors.Is(err, hook.ErrReplica); lagging {
 		snap, err = s.readOn(ctx, s.DB.DB, parent, ids...)
 	}
 	return snap, lagging, err

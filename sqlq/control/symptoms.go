@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/symptom"
 )
 
 // This file carries the symptoms of a runtime to other processes, and what those know to the runtime.

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
@@ -311,7 +311,7 @@ func (g *queueGate) revokeExpired(now time.Time) {
 			}
 			p.lost = true
 			for i, d := range p.batch {
-				if p.decisions[i].Kind == gate.Admitted {
+				if p.decisions[i].Kind == hook.Admitted {
 					g.member.Revoke(d)
 				}
 			}

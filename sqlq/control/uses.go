@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq"
 )
 

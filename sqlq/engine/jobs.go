@@ -3,7 +3,7 @@ package engine
 import (
 	"context"
 
-	"github.com/settlemq/settle/internal/action"
+	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admin"
 )

@@ -25,7 +25,7 @@ func imports(t *testing.T, dir string) []string {
 }
 
 // helpers are the packages in sqlq/internal that belong to no layer. Every package below sqlq may import them.
-var helpers = []string{"admission", "connlimit", "gather", "keylookup", "migration", "purgepass", "replay"}
+var helpers = []string{"admission", "connlimit", "gather", "keylookup", "purgepass", "replay", "schemastep"}
 
 // isHelper reports whether path is one of the helpers, or a package in the root's internal directory.
 func isHelper(path string) bool {
@@ -91,5 +91,5 @@ func TestLayers_KeepSQLOutOfTheBrokers(t *testing.T) {
 	for _, broker := range []string{"/rabbit", "/kafka", "/pulsar"} {
 		walk(broker, "")
 	}
-	assert.Contains(t, seen, "/internal/brokerjobs")
+	assert.Contains(t, seen, "/internal/backend")
 }

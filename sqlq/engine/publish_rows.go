@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -83,7 +83,7 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		}
 		v.Delay = schema.Micros(m.Delay)
 	}
-	if err := lifetime.Check(m); err != nil {
+	if err := backend.CheckLifetime(m); err != nil {
 		return v, err
 	}
 	if m.Expires > 0 {

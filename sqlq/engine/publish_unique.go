@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -74,7 +74,7 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 	if err := l.Misfit(schema.RoleUnique, u.Key); err != nil {
 		return fmt.Errorf("cannot store Unique.Key: %w", err)
 	}
-	if lifetime.WhileWaiting(u) {
+	if backend.HoldsKeyWhileWaiting(u) {
 		return in.scope(v, u)
 	}
 	if u.For == 0 {

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -154,7 +154,7 @@ func (q *Queue) fitting(ctx context.Context, ex Execer) (*schema.Table, error) {
 		return nil, err
 	}
 	if name := schema.UnmappedColumn(l); name != "" {
-		return nil, schema.ConfigError(q.name, settingname.Group, fmt.Sprintf("the table already exists, and inserts would fail: required column %q has no role", name),
+		return nil, schema.ConfigError(q.name, hook.SettingGroup, fmt.Sprintf("the table already exists, and inserts would fail: required column %q has no role", name),
 			"set Group and GroupValue if it holds a queue name; otherwise give it a default")
 	}
 	// Skip the indexes on missing columns.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -28,7 +28,7 @@ type TxRules struct {
 func Transactional[T any](q *Queue, rules TxRules, begin func(ctx context.Context) (HandlerTx[T], error),
 	handle func(context.Context, T, *settle.Delivery) settle.Outcome,
 ) (settle.Source, settle.Handler) {
-	source := &txSource{Queue: q, Routes: typed.RoutesOf(handle), rules: rules, options: consume.NewTxOptions(rules.Conns, begin)}
+	source := &txSource{Queue: q, Routes: hook.RoutesOf(handle), rules: rules, options: consume.NewTxOptions(rules.Conns, begin)}
 	if handle == nil {
 		return source, nil
 	}
@@ -38,7 +38,7 @@ func Transactional[T any](q *Queue, rules TxRules, begin func(ctx context.Contex
 // txSource is a queue with one transaction per delivery.
 type txSource struct {
 	*Queue
-	typed.Routes
+	hook.Routes
 	rules   TxRules
 	options *consume.TxOptions
 }

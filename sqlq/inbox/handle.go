@@ -8,10 +8,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/overtime"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -46,7 +45,7 @@ var outageBackoff = settle.Backoff{Base: 50 * time.Millisecond, Max: 5 * time.Se
 type registration[T any] struct {
 	*Box[T]
 	handler Handler[T]
-	routes  typed.Routes
+	routes  hook.Routes
 	timeout time.Duration // for the handler only; waiting for the database does not count
 	status  *waitStatus
 }
@@ -261,7 +260,7 @@ func (w *registration[T]) call(ctx context.Context, tx T, d *settle.Delivery) se
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, timeout, settle.ErrTimeout)
 		defer cancel()
-		defer overtime.Begins(ctx, timeout)()
+		defer hook.TimeoutBegins(ctx, timeout)()
 	}
 	return w.handler(ctx, tx, d)
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // newOutageLog logs that messages wait for the database, and that it has recovered. Each Box has one.

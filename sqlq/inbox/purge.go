@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"

@@ -10,8 +10,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -44,7 +44,7 @@ func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handle
 	if v := reflect.ValueOf(source); handler == nil || !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return rt.Handle(source, nil, o) // Run reports the nil argument
 	}
-	w := &registration[T]{Box: b, handler: handler, routes: typed.RoutesOf(handler), timeout: max(o.Timeout, 0), status: new(waitStatus)}
+	w := &registration[T]{Box: b, handler: handler, routes: hook.RoutesOf(handler), timeout: max(o.Timeout, 0), status: new(waitStatus)}
 	s := &checkedSource{Source: source, Routes: w.routes, box: b, timeout: w.timeout, status: w.status}
 	o.Timeout = min(o.Timeout, 0) // a negative value remains, for the runtime to reject
 	if dead, ok := source.(deadletter.Source); ok {
@@ -57,7 +57,7 @@ func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handle
 // checks.
 type checkedSource struct {
 	settle.Source
-	typed.Routes
+	hook.Routes
 	box interface {
 		reserve(settle.Registration) (leave func() error, err error) // without I/O
 		ready(context.Context, settle.Registration, settle.Place) (leave func(), err error)

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
@@ -58,16 +58,16 @@ func (d dialect) Explain(source string, err error) error {
 	}
 	switch errorNumber(err) {
 	case erDatabaseDenied, erCommandDenied, erColumnDenied:
-		return configError(settingname.Database, "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable; Migrate also needs ALTER and INDEX")
+		return configError(hook.SettingDatabase, "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable; Migrate also needs ALTER and INDEX")
 	case erAccessDenied, erNoPassword, erHostDenied, erHostBlocked, erPasswordExpired, erPasswordIsOld, erAccountLocked, erAccountIsLocked,
 		erAccountBlocked, erUserIsBlocked:
-		return configError(settingname.Database, "authentication failed", "correct the user and password, allow the client's host, or unlock the account")
+		return configError(hook.SettingDatabase, "authentication failed", "correct the user and password, allow the client's host, or unlock the account")
 	case erNotEncrypted:
-		return configError(settingname.Database, "the server requires encrypted connections", "add tls=true to the DSN")
+		return configError(hook.SettingDatabase, "the server requires encrypted connections", "add tls=true to the DSN")
 	case erOtherServer:
-		return configError(settingname.Database, "the proxy routes statements of one connection to several servers", "add a rule that routes all of this user's statements to the primary")
+		return configError(hook.SettingDatabase, "the proxy routes statements of one connection to several servers", "add a rule that routes all of this user's statements to the primary")
 	case erUnknownDatabase:
-		return configError(settingname.Database, "there is no such database", "create it with CREATE DATABASE, or correct the name in the DSN or in Table.Schema")
+		return configError(hook.SettingDatabase, "there is no such database", "create it with CREATE DATABASE, or correct the name in the DSN or in Table.Schema")
 	case erNoDatabase:
 		return noDatabase(source, err)
 	case erReadOnlyTx:
@@ -80,13 +80,13 @@ func (d dialect) Explain(source string, err error) error {
 		return fmt.Errorf("%s: the server is read-only; connect to the primary, or turn off read_only: %w", source, err)
 	case erTooManyConns, erUserLimit, erUserConnections:
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "the connection limit of the server or user is reached", Err: err, Transient: true,
+			Source: source, Setting: hook.SettingDatabase, Reason: "the connection limit of the server or user is reached", Err: err, Transient: true,
 			Fix: "raise max_connections or the user's MAX_USER_CONNECTIONS, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	}
 	if answer, reason := d.Answer(err); answer == schema.SetUp && reason == "" { // no statement caused it
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "cannot connect with these settings", Err: err, Transient: true,
+			Source: source, Setting: hook.SettingDatabase, Reason: "cannot connect with these settings", Err: err, Transient: true,
 			Fix: "check the TLS settings, the user's authentication method and the DSN parameters",
 		}
 	}
@@ -273,7 +273,7 @@ func (k *checker) tryPrivileges(ctx context.Context, tries []struct{ privilege, 
 		return err
 	}
 	if len(missing) > 0 {
-		return &settle.ConfigError{Source: k.source, Setting: settingname.Database, Reason: fmt.Sprintf("the user lacks %s", strings.Join(missing, ", ")), Fix: "grant it", Err: denied}
+		return &settle.ConfigError{Source: k.source, Setting: hook.SettingDatabase, Reason: fmt.Sprintf("the user lacks %s", strings.Join(missing, ", ")), Fix: "grant it", Err: denied}
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/connlimit"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
@@ -93,9 +93,9 @@ func (k *checker) checkSettings(ctx context.Context) error {
 		// The limit may have truncated the variables too.
 		return k.configError("sql_select_limit", fmt.Sprintf("the limit is below %d, so the server silently truncates results", minRows), "set sql_select_limit=DEFAULT for this user")
 	case old:
-		return k.configError(settingname.Database, fmt.Sprintf("server version %s is too old; %s or newer is required", s["version"], least), "upgrade the server")
+		return k.configError(hook.SettingDatabase, fmt.Sprintf("server version %s is too old; %s or newer is required", s["version"], least), "upgrade the server")
 	case strings.Contains(s["version"], "TiDB"):
-		return k.configError(settingname.Database, "TiDB is not supported, because its SKIP LOCKED takes no lock, so jobs would run twice", useSupportedServer)
+		return k.configError(hook.SettingDatabase, "TiDB is not supported, because its SKIP LOCKED takes no lock, so jobs would run twice", useSupportedServer)
 	case !strings.Contains(s["sql_mode"], "STRICT_"):
 		return k.configError("sql_mode", "the mode is not strict, so the server silently truncates values that are too long",
 			"add STRICT_TRANS_TABLES to the server's sql_mode, or this parameter to the DSN: sql_mode="+strictMode(s["sql_mode"]))
@@ -151,7 +151,7 @@ func (k *checker) checkFeatures(ctx context.Context) error {
 	}
 	// Vitess reports unsupported syntax with the code that Aurora uses during a patch, so the start retries that one.
 	return &settle.ConfigError{
-		Source: k.source, Setting: settingname.Database, Err: err, Transient: answer.Number == erUnknown,
+		Source: k.source, Setting: hook.SettingDatabase, Err: err, Transient: answer.Number == erUnknown,
 		Reason: "the server cannot run JSON_TABLE or SKIP LOCKED, which leases need",
 		Fix:    useSupportedServer + "; Vitess, PlanetScale and TiDB are not supported",
 	}

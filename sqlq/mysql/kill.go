@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // killer ends statements and sessions on the server. Closing the socket would neither end a running

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file alters a live table. Statements name their algorithm, so that the server rejects a change
@@ -111,7 +111,7 @@ func (d dialect) RejectUnmarkedColumn(t *schema.Table, r schema.Role) []string {
 // AddMarkedColumn adds a column with its mark, unless an earlier run has done so.
 func (d dialect) AddMarkedColumn(t *schema.Table, r schema.Role) []string {
 	add := d.AddColumn(t, r)
-	marked := strings.TrimSuffix(add[0], instant) + " COMMENT " + literal(migration.ColumnMark) + instant
+	marked := strings.TrimSuffix(add[0], instant) + " COMMENT " + literal(schemastep.ColumnMark) + instant
 	return append(eitherLiteral(columnIsMarked(t, r), literal(doNothing), readableLiteral(marked)), add[1:]...)
 }
 
@@ -176,7 +176,7 @@ func columnExists(t *schema.Table, r schema.Role) string {
 }
 
 func columnIsMarked(t *schema.Table, r schema.Role) string {
-	return listed(t, "COLUMNS", "COLUMN_NAME = "+literal(t.ColumnName(r))+" AND COLUMN_COMMENT = "+literal(migration.ColumnMark))
+	return listed(t, "COLUMNS", "COLUMN_NAME = "+literal(t.ColumnName(r))+" AND COLUMN_COMMENT = "+literal(schemastep.ColumnMark))
 }
 
 func indexExists(t *schema.Table, i *schema.Index) string {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
@@ -23,7 +23,7 @@ type pollRecorder struct {
 }
 
 func (r pollRecorder) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
-	if sqlcall.IsPoll(ctx) {
+	if hook.IsSQLPoll(ctx) {
 		select {
 		case r.first <- engine.Step{SQL: text, Args: args}:
 		default:

@@ -13,8 +13,8 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
-	"github.com/settlemq/settle/internal/fallback"
-	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/util/fallback"
+	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"

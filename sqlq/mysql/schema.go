@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -281,7 +281,7 @@ func requireDatabase(ctx context.Context, db driver.Execer, schema string) error
 
 // noDatabase returns the error for a DSN without a database name.
 func noDatabase(source string, err error) error {
-	return &settle.ConfigError{Source: source, Setting: settingname.Database, Reason: "the DSN names no database", Fix: "add its name after the slash, or set Table.Schema", Err: err}
+	return &settle.ConfigError{Source: source, Setting: hook.SettingDatabase, Reason: "the DSN names no database", Fix: "add its name after the slash, or set Table.Schema", Err: err}
 }
 
 // foundIndex is an index as SHOW INDEX reports it.

@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // ByQueue returns a [Relay.Publisher] for an outbox that serves several queues. It passes each message to
@@ -109,7 +109,7 @@ func (r router) queueOf(m *settle.Message) (string, error) {
 		return "", &settle.ConfigError{Source: "outbox: relay", Setting: "Publisher", Reason: reason, Fix: byQueueFix}
 	case m.To != "":
 		err := fmt.Errorf("outbox: the relay has no queue %q, only %q; pass that queue to ByQueue, or correct the record's To column", m.To, r.names())
-		return "", settle.Permanent(missing.Mark(err))
+		return "", settle.Permanent(backend.MarkMissing(err))
 	case len(r) != 1:
 		return "", settle.Permanent(fmt.Errorf("outbox: the message names none of the queues %q; enqueue with job.To, "+
 			"and redrive this record after writing a queue to its To column", r.names()))

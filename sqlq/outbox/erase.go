@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admin"

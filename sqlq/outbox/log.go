@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/util/logs"
+	"github.com/settlemq/settle/internal/util/throttle"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 

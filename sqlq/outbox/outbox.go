@@ -68,8 +68,8 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/logs"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/exacttype"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
@@ -31,7 +31,7 @@ const recheckEvery = 250 * time.Millisecond
 // may rely on the lanes to limit its concurrent calls.
 func (r *Relay) newSender(n int) *sender {
 	queues, _ := r.Publisher.(router)
-	ofBroker := exacttype.Is(r.Publisher)
+	ofBroker := backend.IsExactType(r.Publisher)
 	return &sender{changed: make(chan struct{}), finished: make(chan struct{}, 1), dispatcher: dispatch.New(dispatch.Config{
 		Lanes: n, Batch: r.Batch, Bytes: maxBodies, PublishTimeout: r.PublishTimeout, MaxBackoff: r.MaxBackoff, Lease: r.Lease,
 		Separate: len(queues) > 1 || ofBroker, Share: ofBroker, Queues: queues.names(),

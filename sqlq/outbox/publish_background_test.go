@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/exacttype"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -34,7 +34,7 @@ func twoQueues(emails, reports settle.Publisher) settle.Publisher {
 }
 
 type markedPublisher struct {
-	exacttype.Mark[markedPublisher]
+	backend.ExactType[markedPublisher]
 	settle.Publisher
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -163,7 +163,7 @@ func TestRelay_ReportsAMissingDestinationWhoseRecordsShareAKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db, box, log := standard(t, newStore(t, inSQLite))
 		db.record(t, box, slices.Repeat([]settle.Message{{To: "reports", Key: "ann"}}, 5)...)
-		reports := &fakePublisher{answer: func(settle.Message) error { return missing.Mark(settle.Permanent(settle.ErrUnroutable)) }}
+		reports := &fakePublisher{answer: func(settle.Message) error { return backend.MarkMissing(settle.Permanent(settle.ErrUnroutable)) }}
 		start(t, &outbox.Relay{Box: box, Publisher: twoQueues(new(fakePublisher), reports)})
 		ctxtime.Sleep(t.Context(), 3*time.Second)
 		assert.NotEmpty(t, log.of(outbox.EventHeld))

@@ -8,8 +8,8 @@ import (
 	"net"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/missing"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
@@ -24,7 +24,7 @@ func classify(err error) dispatch.Kind {
 	case errors.As(err, &p):
 		return dispatch.Panicked
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
-		if missing.Is(err) {
+		if backend.IsMissing(err) {
 			return dispatch.Missing
 		}
 		return dispatch.Rejected
@@ -33,7 +33,7 @@ func classify(err error) dispatch.Kind {
 			return dispatch.Timeout
 		}
 		return dispatch.Misconfigured
-	case missing.Is(err):
+	case backend.IsMissing(err):
 		return dispatch.UnknownQueue
 	case settle.IsPermanent(err):
 		return dispatch.Invalid

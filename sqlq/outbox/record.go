@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/fallback"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -299,7 +299,7 @@ func (b *Box) expiring(t *tables, m *settle.Message) ([]string, error) {
 		b.invalidate() // the column may be added before the next call
 		return nil, fmt.Errorf("Message.Expires is set, but table %q has no column %q; pass the outbox's Migrations to Migrate, or run the SQL that Diff returns", t.side.Name, expiresColumn)
 	}
-	return t.expiring, lifetime.Check(m)
+	return t.expiring, backend.CheckLifetime(m)
 }
 
 // args returns a message's parameters for the statements of [tables.insertion].

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/settlemq/settle/internal/fallback"
+	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )

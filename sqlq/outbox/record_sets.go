@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/fallback"
+	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file reports records that do not leave the outbox while the relay itself works.

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file has the broker of the simulation.
@@ -120,7 +120,7 @@ func (b *simulatedBroker) answer(m settle.Message) (at time.Duration, err error)
 	case full:
 		err = errors.New("nack")
 	case absent:
-		err = missing.Mark(settle.Permanent(settle.ErrUnroutable))
+		err = backend.MarkMissing(settle.Permanent(settle.ErrUnroutable))
 	case forbidden:
 		err = &settle.ConfigError{Source: "broker", Reason: "access refused"}
 	case unreachable:

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -118,7 +118,7 @@ func (a *pendingInsert) read(rows driver.Rows) (err error) {
 // key returns the statements for a message with a unique key, and adds their parameters to args.
 func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, error) {
 	u := &m.Unique
-	if lifetime.WhileWaiting(u) { // even a send that failed may have arrived
+	if backend.HoldsKeyWhileWaiting(u) { // even a send that failed may have arrived
 		return nil, errors.New("Unique.Scope or Unique.Replace is set, but an outbox cannot see whether a consumer has started a message; publish to a queue table, or remove the setting")
 	}
 	if t.keyed == nil {

@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
@@ -72,10 +72,10 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 // hasOneAttempt reports whether m is a job that allows one attempt. Such a job is never resent after its
 // confirm, because a copy that waits behind a backlog would start it again.
 func hasOneAttempt(m *settle.Message) bool {
-	if limit, err := strconv.Atoi(m.Headers.Get(typed.HeaderAttemptLimit)); err == nil && limit > 0 {
+	if limit, err := strconv.Atoi(m.Headers.Get(hook.HeaderAttemptLimit)); err == nil && limit > 0 {
 		return limit == 1
 	}
-	return m.Type != "" && m.Headers.Get(typed.HeaderOneAttempt) == m.Type
+	return m.Type != "" && m.Headers.Get(hook.HeaderOneAttempt) == m.Type
 }
 
 // deadLetter sets the verdict of a record that is not sent again.

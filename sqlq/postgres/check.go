@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/connlimit"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -40,19 +40,19 @@ func (dialect) Explain(source string, err error) error {
 	switch c := sqlState(err); {
 	case c == codeWrongState && errors.As(err, &e) && isFatal(e):
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "it does not accept connections", Err: err, Transient: true,
+			Source: source, Setting: hook.SettingDatabase, Reason: "it does not accept connections", Err: err, Transient: true,
 			Fix: "ALTER DATABASE ... ALLOW_CONNECTIONS true, or correct the name",
 		}
 	case c == codeNoPrivilege:
-		return configError(settingname.Database, "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call Migrate or CreateTable as the owner of the schema and its tables")
+		return configError(hook.SettingDatabase, "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call Migrate or CreateTable as the owner of the schema and its tables")
 	case c == codeReadOnly:
 		return fmt.Errorf("%s: the database is read-only; connect to the primary (in PgCat, default_role = \"primary\"), or turn off default_transaction_read_only: %w", source, err)
 	case c == "3D000":
-		return configError(settingname.Database, "there is no such database", "correct the name")
+		return configError(hook.SettingDatabase, "there is no such database", "correct the name")
 	case c == "3F000":
 		return fmt.Errorf("%s: the schema does not exist; run CREATE SCHEMA, correct Table.Schema or search_path, or use app.Config.TablePrefix instead of a schema: %w", source, err)
 	case strings.HasPrefix(c, "28"):
-		return configError(settingname.Database, "authentication failed", "correct the user and password, or pg_hba.conf")
+		return configError(hook.SettingDatabase, "authentication failed", "correct the user and password, or pg_hba.conf")
 	case c == codeAlreadyPrepared, c == codeNotPrepared:
 		return &settle.ConfigError{
 			Source: source, Setting: "dsn", Reason: "a connection pooler shares server connections between clients, which breaks prepared statements", Err: err, Transient: true,
@@ -60,7 +60,7 @@ func (dialect) Explain(source string, err error) error {
 		}
 	case c == codeTooManyConns:
 		return &settle.ConfigError{
-			Source: source, Setting: settingname.Database, Reason: "the connection limit of the server, database or user is reached, or that of a pooler", Err: err, Transient: true,
+			Source: source, Setting: hook.SettingDatabase, Reason: "the connection limit of the server, database or user is reached, or that of a pooler", Err: err, Transient: true,
 			Fix: "raise max_connections or the CONNECTION LIMIT or the pooler's pool size, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	default:

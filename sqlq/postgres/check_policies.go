@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -96,7 +96,7 @@ func (k *checker) activePolicies(ctx context.Context, table string, needs []stri
 		if need == "d" {
 			fix += ", or set a ProcessedAt column so that acknowledged rows are not deleted"
 		}
-		return nil, k.configError(settingname.Database, fmt.Sprintf("row level security of table %s applies to the user and no policy allows %s, so %s", table, commandNames[need], what), fix)
+		return nil, k.configError(hook.SettingDatabase, fmt.Sprintf("row level security of table %s applies to the user and no policy allows %s, so %s", table, commandNames[need], what), fix)
 	}
 	names := make([]string, len(policies))
 	for i, p := range policies {
@@ -129,7 +129,7 @@ func (k *checker) policySettings(ctx context.Context, policies []policy) error {
 			var one int
 			err := queryRow(ctx, k.queries, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
 			if sqlState(err) != "" {
-				return k.configError(settingname.Database, fmt.Sprintf("%s, which is not defined, so every claim fails (%v)", what, err), fix)
+				return k.configError(hook.SettingDatabase, fmt.Sprintf("%s, which is not defined, so every claim fails (%v)", what, err), fix)
 			}
 			if err != nil {
 				return err
@@ -141,7 +141,7 @@ func (k *checker) policySettings(ctx context.Context, policies []policy) error {
 	var one int
 	err := queryRow(ctx, k.queries, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
 	if sqlState(err) != "" {
-		return k.configError(settingname.Database, fmt.Sprintf("row level security of table %s fails for the user, so every claim fails (%v)", k.l.Ref(), err), "define the settings that its policies read, with ALTER ROLE ... SET or in the DSN, or grant BYPASSRLS")
+		return k.configError(hook.SettingDatabase, fmt.Sprintf("row level security of table %s fails for the user, so every claim fails (%v)", k.l.Ref(), err), "define the settings that its policies read, with ALTER ROLE ... SET or in the DSN, or grant BYPASSRLS")
 	}
 	return err
 }

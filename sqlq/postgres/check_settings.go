@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -31,7 +31,7 @@ func (k *checker) settings(ctx context.Context) error {
 	case err != nil:
 		return err
 	case version < minVersion:
-		return k.configError(settingname.Database, fmt.Sprintf("PostgreSQL %d is too old; version %d or newer is required", version/10000, minVersion/10000), "upgrade the server")
+		return k.configError(hook.SettingDatabase, fmt.Sprintf("PostgreSQL %d is too old; version %d or newer is required", version/10000, minVersion/10000), "upgrade the server")
 	case recovery: // not a ConfigError: the standby may soon be promoted
 		return fmt.Errorf("%s: the server is a read-only standby; connect to the primary (target_session_attrs=read-write)", k.source)
 	case readOnlyDefault:

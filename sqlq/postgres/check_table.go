@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -124,7 +124,7 @@ func (k *checker) privileges(ctx context.Context) error {
 		WHERE CASE WHEN p = 'DELETE' OR NOT by_column THEN true WHEN c = '' THEN false ELSE NOT has_column_privilege(t, c, p) END
 		GROUP BY t, p, by_column ORDER BY t DESC, p DESC`, tables, privileges, columns)
 	if err == nil && len(missing) > 0 {
-		return k.configError(settingname.Database, "the user lacks "+strings.Join(missing, ", "), "grant it")
+		return k.configError(hook.SettingDatabase, "the user lacks "+strings.Join(missing, ", "), "grant it")
 	}
 	return err
 }

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file alters a table that is in use. Adding a column with a constant default rewrites no
@@ -83,7 +83,7 @@ func (d dialect) RejectUnmarkedColumn(t *schema.Table, r schema.Role) []string {
 
 // AddMarkedColumn adds a column with its mark, unless an earlier run has done so.
 func (d dialect) AddMarkedColumn(t *schema.Table, r schema.Role) []string {
-	mark := fmt.Sprintf("COMMENT ON COLUMN %s.%s IS %s", schema.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), literal(migration.ColumnMark))
+	mark := fmt.Sprintf("COMMENT ON COLUMN %s.%s IS %s", schema.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), literal(schemastep.ColumnMark))
 	marked := columnExists(t, r, "=")
 	return []string{doIf("NOT "+marked, d.AddColumn(t, r)[0]+"; "+mark)}
 }
@@ -93,7 +93,7 @@ func (d dialect) AddMarkedColumn(t *schema.Table, r schema.Role) []string {
 func columnExists(t *schema.Table, r schema.Role, operator string) string {
 	table := schema.QuotedName(dialect{}, t.Schema, t.Name)
 	return fmt.Sprintf("EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(%s) AND attname = %s AND col_description(attrelid, attnum) %s %s)",
-		literal(table), literal(t.ColumnName(r)), operator, literal(migration.ColumnMark))
+		literal(table), literal(t.ColumnName(r)), operator, literal(schemastep.ColumnMark))
 }
 
 // RemoveColumn drops a column if it exists.

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -52,7 +52,7 @@ func TestPoll_KeepsGoodPlanOnWrappedPool(t *testing.T) {
 	query, args := sqltest.Statement(t, text, "due in which groups", map[string]any{"groups": `["main"]`, "delay": int64(1e6)})
 	poll := func() (read int64) {
 		before := pages.Load()
-		found, err := theirs.db.DB.Query(sqlcall.Poll(t.Context()), query, args...)
+		found, err := theirs.db.DB.Query(hook.SQLPoll(t.Context()), query, args...)
 		require.NoError(t, err)
 		assert.False(t, found.Next())
 		require.NoError(t, found.Close())
@@ -75,7 +75,7 @@ func TestPoll_LeavesPoolerSessionsUnchanged(t *testing.T) {
 	db, _ := behindPooler(t, false, sqlq.Lease{})
 	const setting = "SELECT current_setting('enable_seqscan')"
 	var during string
-	_, err := driver.QueryOne(sqlcall.Poll(t.Context()), db.db.DB, setting, nil, &during)
+	_, err := driver.QueryOne(hook.SQLPoll(t.Context()), db.db.DB, setting, nil, &during)
 	require.NoError(t, err)
 	assert.Equal(t, "off", during)
 	assert.Equal(t, "on", sqltest.One[string](t, &db.db, setting))

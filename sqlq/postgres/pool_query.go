@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -21,7 +21,7 @@ func (p *pool) Query(ctx context.Context, sql string, args ...any) (driver.Rows,
 	settings := plannerSteps(ctx, c.Conn.Conn(), nil)
 	r := &pooledRows{conn: c}
 	if len(settings) == 0 {
-		if sqlcall.IsOnce(ctx) && c.Conn.Conn().Config().DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
+		if hook.IsSQLOnce(ctx) && c.Conn.Conn().Config().DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
 			args = append([]any{pgx.QueryExecModeExec}, args...)
 		}
 		r.Rows, err = c.Query(ctx, sql, args...)

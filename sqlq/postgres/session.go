@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -71,7 +71,7 @@ func isDirect(ctx context.Context, c *pgx.Conn) (bool, error) {
 func plannerSteps(ctx context.Context, c *pgx.Conn, steps []driver.Step) []driver.Step {
 	switch {
 	case c.PgConn().CustomData()[tunedKey] != nil:
-	case sqlcall.IsPoll(ctx), slices.ContainsFunc(steps, func(s driver.Step) bool { return s.Walk }):
+	case hook.IsSQLPoll(ctx), slices.ContainsFunc(steps, func(s driver.Step) bool { return s.Walk }):
 		return []driver.Step{{SQL: claimPlanner}}
 	case slices.ContainsFunc(steps, func(s driver.Step) bool { return s.ByID }):
 		return []driver.Step{{SQL: settlePlanner}}

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file adds and removes entries while a scheduler runs.

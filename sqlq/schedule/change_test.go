@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/periodic"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -33,7 +33,7 @@ func TestScheduler_AddsAndRemovesEntriesWhileRunning(t *testing.T) {
 	building := make(chan struct{}, 100)
 	proceed := make(chan struct{})
 	entry := Entry{Name: "report", When: Every(time.Second), To: jobs, Message: func(at time.Time) settle.Message {
-		if !periodic.IsSample(at) {
+		if !hook.IsSampleTime(at) {
 			building <- struct{}{}
 			<-proceed
 		}

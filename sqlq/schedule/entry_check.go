@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/periodic"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // This file rejects entries that would not run as often as they appear to.
@@ -49,11 +49,11 @@ func (e Entry) check(samples *sync.Map) error {
 			if err := checkStep(e.When); err != nil {
 				return err
 			}
-			m := e.Message(periodic.Sample())
+			m := e.Message(hook.SampleTime())
 			if err := e.checkUniqueFor(m.Unique, time.Now()); err != nil {
 				return err
 			}
-			samples.Store(e.Name, sample{m.Type, m.To, periodic.FormerNames(m.Type)})
+			samples.Store(e.Name, sample{m.Type, m.To, hook.FormerNames(m.Type)})
 			return nil
 		})
 	}()

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"

@@ -7,8 +7,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file names the runs that go to a broker. A broker cannot roll back, so each failed try may leave a
@@ -29,7 +29,7 @@ func seedRow(name string) string { return seedPrefix + digest(escape(name)) }
 // nameInstants returns the context with which an entry publishes some instants, and the change that replaces
 // its seed. The runs get no names if the database rejects the seed row.
 func (r *runner) nameInstants(ctx context.Context, p *entryState, rows map[string]stamp, instants []time.Time) (context.Context, []change, error) {
-	if _, onBroker := p.To.(brokerjobs.Source); !onBroker || len(instants) == 0 {
+	if _, onBroker := p.To.(backend.JobSource); !onBroker || len(instants) == 0 {
 		return r.scheduled(ctx, p), nil, nil
 	}
 	id := seedRow(p.Name)
@@ -56,11 +56,11 @@ func (r *runner) nameInstants(ctx context.Context, p *entryState, rows map[strin
 // scheduled returns the context with which an entry publishes some runs. Each element of runs distinguishes
 // one of them from the entry's other runs. Only a broker's target uses the names.
 func (r *runner) scheduled(ctx context.Context, p *entryState, runs ...string) context.Context {
-	named := make([]brokerjobs.Run, len(runs))
+	named := make([]backend.ScheduledRun, len(runs))
 	for i, run := range runs {
-		named[i] = brokerjobs.Run{Target: p.To, Name: fmt.Sprintf("%q %q %s", r.Table, escape(p.Name), run)}
+		named[i] = backend.ScheduledRun{Target: p.To, Name: fmt.Sprintf("%q %q %s", r.Table, escape(p.Name), run)}
 	}
-	return brokerjobs.Scheduled(ctx, named...)
+	return backend.Scheduled(ctx, named...)
 }
 
 // ensureRow inserts a row unless it exists, and returns its time.

@@ -11,14 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // lateBroker stores every message, and confirms none while late is set.
 type lateBroker struct {
-	brokerjobs.Source
+	backend.JobSource
 	late bool
 	ids  map[string][]string // the distinct IDs of each body
 }
@@ -28,7 +28,7 @@ func (*lateBroker) Place() settle.Place { return settle.Place{Broker: "rabbitmq"
 func (*lateBroker) Wake() {}
 
 func (b *lateBroker) PublishIn(ctx context.Context, _ engine.Execer, msgs ...settle.Message) error {
-	return brokerjobs.PublishScheduled(ctx, b, msgs)
+	return backend.PublishScheduled(ctx, b, msgs)
 }
 
 func (b *lateBroker) Publish(_ context.Context, msgs ...settle.Message) error {

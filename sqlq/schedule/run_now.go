@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
@@ -77,7 +77,7 @@ func (s *Scheduler) runNow(ctx context.Context, name string, last *time.Time) er
 	return panics.Call(fmt.Sprintf("schedule: the Message or To of entry %q", entry.Name), func() error {
 		m := entry.message(now)
 		m.Unique.Tell = m.Unique.Key != "" && !m.Unique.Replace
-		ctx := brokerjobs.Scheduled(ctx, brokerjobs.Run{Target: entry.To, Name: rand.Text()}) // the transaction may be repeated
+		ctx := backend.Scheduled(ctx, backend.ScheduledRun{Target: entry.To, Name: rand.Text()}) // the transaction may be repeated
 		msgs := []settle.Message{m}
 		result, err := r.publish(ctx, entry, entry.To, changes, msgs)
 		if isOvertaken(err) {

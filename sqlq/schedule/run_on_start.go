@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -180,7 +180,7 @@ type startTarget struct{ Target }
 // PublishIn implements [Target]. It checks after the insert, because the key may be freed until then. A
 // broker cannot roll back, so there it checks before.
 func (t startTarget) PublishIn(ctx context.Context, tx driver.Execer, msgs ...settle.Message) error {
-	if _, onBroker := t.Target.(brokerjobs.Source); onBroker && symptom.CrashedWithin(ctx, msgs[0].Type, startWindow) {
+	if _, onBroker := t.Target.(backend.JobSource); onBroker && symptom.CrashedWithin(ctx, msgs[0].Type, startWindow) {
 		return errJobCrashed
 	}
 	if err := t.Target.PublishIn(ctx, tx, msgs...); err != nil {

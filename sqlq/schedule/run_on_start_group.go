@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -52,7 +52,7 @@ func groupableStarts(entries []*entryState) map[*entryState]bool {
 	groupable := make(map[*entryState]bool)
 	for _, p := range entries {
 		_, onTable := p.To.(sqlq.Queue)
-		_, onBroker := p.To.(brokerjobs.Source)
+		_, onBroker := p.To.(backend.JobSource)
 		switch {
 		case !p.RunOnStart || p.ranOnStart || p.failed > 0 || !onTable || onBroker || !reflect.ValueOf(p.To).Comparable():
 		case first[p.To] == nil:

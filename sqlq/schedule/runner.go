@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/panics"
+	"github.com/settlemq/settle/internal/util/throttle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -322,7 +322,7 @@ func (r *runner) callEntry(ctx context.Context, p *entryState, work func(context
 // read returns the database's time and the last time of each entry.
 func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stamp, err error) {
 	if !r.opened {
-		ctx = sqlcall.Once(ctx)
+		ctx = hook.SQLOnce(ctx)
 	}
 	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, callTimeout)
 	defer end()

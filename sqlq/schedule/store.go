@@ -5,8 +5,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -125,7 +125,7 @@ func (s *Store) read(ctx context.Context, doing string, work storeWork) error {
 		restore, err = d.ForceIndexes(ctx, ex)
 	}
 	if err == nil {
-		err = cmp.Or(work(sqlcall.Poll(ctx), t, ex), restore())
+		err = cmp.Or(work(hook.SQLPoll(ctx), t, ex), restore())
 	}
 	return t.explain(ctx, ex, doing, err)
 }

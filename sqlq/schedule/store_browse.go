@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -101,7 +101,7 @@ func (s *Store) readPage(ctx context.Context, q StoredQuery, read func(context.C
 	return s.read(ctx, "listing schedules", func(ctx context.Context, t *storeTable, ex driver.Execer) error {
 		switch {
 		case !isStoredName(q.After):
-			return settle.Permanent(t.Reject(settingname.After, fmt.Sprintf("invalid position %.40q", q.After), "pass the next of the previous page"))
+			return settle.Permanent(t.Reject(hook.SettingAfter, fmt.Sprintf("invalid position %.40q", q.After), "pass the next of the previous page"))
 		case !isStoredName(strings.TrimSuffix(q.Before, " ")):
 			return settle.Permanent(t.Reject("Before", fmt.Sprintf("invalid position %.40q", q.Before), "pass the Previous of the following page"))
 		case q.After != "" && q.Before != "":

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/ops/display"
 )
 
 // This file has the rules by which a stored schedule changes. It does no I/O and reads no clock.

@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -211,7 +211,7 @@ func encodeStoredOptions(m *settle.Message) (string, error) {
 		return "", errors.New("the job's key or unique key is not valid UTF-8; encode it, for example in base64")
 	}
 	headers, err := schema.EncodeHeaders(m)
-	if err := cmp.Or(err, lifetime.Check(m), schema.CheckUnique(m)); err != nil {
+	if err := cmp.Or(err, backend.CheckLifetime(m), schema.CheckUnique(m)); err != nil {
 		return "", err
 	}
 	object, _ := headers.(string) // nil without headers

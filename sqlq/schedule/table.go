@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -73,7 +73,7 @@ func (r *runner) allRowsOn(ctx context.Context, ex driver.Execer) (map[string]st
 // missing quoted column as a string, and a missing UPDATE privilege would show only when a message
 // is due.
 func (r *runner) checkAtStart(ctx context.Context) error {
-	ctx, end := database.Admit(sqlcall.Once(ctx), r.table.DB, admission.Chore, r.table.Name, r.lockTimeout)
+	ctx, end := database.Admit(hook.SQLOnce(ctx), r.table.DB, admission.Chore, r.table.Name, r.lockTimeout)
 	defer end()
 	r.weak = r.table.PoolWarnings(ctx)
 	home, err := r.table.Locate(ctx)

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -74,7 +74,7 @@ func (r *runner) findTarget(ctx context.Context, p *entryState) error {
 // for a custom target and for a broker.
 func (r *runner) describeTarget(ctx context.Context, to Target) (string, error) {
 	located, ok := to.(interface{ Place() settle.Place })
-	if _, onBroker := to.(brokerjobs.Source); !ok || onBroker {
+	if _, onBroker := to.(backend.JobSource); !ok || onBroker {
 		return "", nil
 	}
 	return r.describePlace(ctx, located.Place())

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/jobkey"
+	"github.com/settlemq/settle/internal/format/jobkey"
 )
 
 // This file finds a UniqueFor that would skip instants of its own schedule.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"database/sql"
 
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
@@ -27,7 +27,7 @@ func (d dialect) Explain(source string, err error) error {
 		err = fmt.Errorf("file %q: %w", d.path, err)
 	}
 	configError := func(reason, fix string) error {
-		return &settle.ConfigError{Source: source, Setting: settingname.Database, Reason: reason, Fix: fix, Err: err}
+		return &settle.ConfigError{Source: source, Setting: hook.SettingDatabase, Reason: reason, Fix: fix, Err: err}
 	}
 	if err != nil && strings.Contains(err.Error(), "unknown database") { // it has no code of its own
 		return fmt.Errorf("%s: no database of that name is attached; remove Table.Schema, and use app.Config.TablePrefix to separate tables: %w", source, err)
@@ -114,7 +114,7 @@ func (d dialect) check(ctx context.Context, conn driver.Conn, l *schema.Layout, 
 	if err := checkWrites(ctx, conn, l); err != nil {
 		if missingObject.MatchString(err.Error()) {
 			return nil, &settle.ConfigError{
-				Source: source, Setting: settingname.Database, Reason: "rows cannot be updated or deleted: a trigger refers to a missing object", Fix: "create the object that the error names, or drop the trigger", Err: err,
+				Source: source, Setting: hook.SettingDatabase, Reason: "rows cannot be updated or deleted: a trigger refers to a missing object", Fix: "create the object that the error names, or drop the trigger", Err: err,
 			}
 		}
 		return nil, d.Explain(source, err)

@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -36,7 +36,7 @@ func (d *DB) share(ctx context.Context, db driver.DB) (*database.Shared, error) 
 		return nil, err
 	}
 	if path == "" {
-		return nil, &settle.ConfigError{Source: "sqlite", Setting: settingname.Database, Reason: inMemory, Fix: fixInMemory}
+		return nil, &settle.ConfigError{Source: "sqlite", Setting: hook.SettingDatabase, Reason: inMemory, Fix: fixInMemory}
 	}
 	files.mu.Lock()
 	shared := files.byPath[path]

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 

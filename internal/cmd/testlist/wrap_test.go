@@ -12,11 +12,11 @@ import (
 
 func TestPlans_IsolateOnlyServersThatAPackageCanUse(t *testing.T) {
 	t.Chdir(repository)
-	all, err := makePlans([]string{"./sqlq/postgres", "./pulsar", "./internal/backoff"})
+	all, err := makePlans([]string{"./sqlq/postgres", "./pulsar", "./internal/util/backoff"})
 	require.NoError(t, err)
 	assert.Contains(t, all.of("sqlq/postgres"), services.Postgres)
 	assert.Contains(t, all.of("pulsar"), services.Pulsar)
-	assert.Empty(t, all.of("internal/backoff"))
+	assert.Empty(t, all.of("internal/util/backoff"))
 }
 
 func TestReport_PrintsOneWarningForEachServer(t *testing.T) {

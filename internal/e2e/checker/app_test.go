@@ -8,8 +8,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/e2e/history"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/mysql"

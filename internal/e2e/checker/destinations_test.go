@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
+	shared "github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/e2e/history"
-	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -52,7 +52,7 @@ func (d *destination) Publish(ctx context.Context, msgs ...settle.Message) error
 	switch f := d.fault.Load(); {
 	case f == nil:
 	case f.sickness == isMissing:
-		return missing.Mark(settle.Permanent(&settle.RefusedError{Reason: "a missing queue", Err: errors.New("no such queue")}))
+		return shared.MarkMissing(settle.Permanent(&settle.RefusedError{Reason: "a missing queue", Err: errors.New("no such queue")}))
 	case f.sickness == isSlow:
 		ctxtime.Sleep(ctx, 1500*time.Millisecond)
 	default:

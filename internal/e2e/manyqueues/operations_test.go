@@ -18,7 +18,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/ops/countcache"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/job"

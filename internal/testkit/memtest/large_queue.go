@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/ops/countcache"
 )
 
 // LargeQueue is a source that counts its backlog as a queue table does.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // PulsarNamespaceVariable is the environment variable with the namespace of the test's package.

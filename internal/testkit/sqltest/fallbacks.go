@@ -6,7 +6,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/settlemq/settle/internal/fallback"
+	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 

@@ -4,7 +4,7 @@ package uitest
 import (
 	"net/http"
 
-	"github.com/settlemq/settle/internal/uitoken"
+	"github.com/settlemq/settle/internal/ops/uitoken"
 )
 
 // Local is like [WithToken] for a test without a server. It also makes every request come from this

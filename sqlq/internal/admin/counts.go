@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/ops/countcache"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 

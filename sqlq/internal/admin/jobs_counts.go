@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/countcache"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/reason"
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/format/headers"
+	"github.com/settlemq/settle/internal/ops/reason"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )

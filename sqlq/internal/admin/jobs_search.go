@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/search"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -173,7 +173,7 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 	}
 	s.streams, s.levels, err = j.resume(ctx, f, after)
 	if errors.Is(err, errCursor) {
-		return nil, schema.ConfigError(q.name, settingname.After, "it is not a position in this list", "pass the Next value of the previous page, with the same State")
+		return nil, schema.ConfigError(q.name, hook.SettingAfter, "it is not a position in this list", "pass the Next value of the previous page, with the same State")
 	}
 	return s, j.failed("reading the priorities", err)
 }

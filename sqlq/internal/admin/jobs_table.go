@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/search"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -59,7 +59,7 @@ func (s *survey) parsePosition(after string) (from position, err error) {
 		from.After = []string{after}
 	}
 	if _, err := s.byID(from).values(s.flat); err != nil {
-		return from, schema.ConfigError(s.q.name, settingname.After, "it is not a position in this list", "start at the first page")
+		return from, schema.ConfigError(s.q.name, hook.SettingAfter, "it is not a position in this list", "start at the first page")
 	}
 	return from, nil
 }

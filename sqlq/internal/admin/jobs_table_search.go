@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/action"
-	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"

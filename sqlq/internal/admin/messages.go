@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -394,7 +394,7 @@ func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.ListQuery,
 	vs := schema.Values{}
 	if s.After != "" {
 		if vs.ID, err = m.key(s.After); err != nil {
-			return nil, "", schema.ConfigError(m.q.name, settingname.After, fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
+			return nil, "", schema.ConfigError(m.q.name, hook.SettingAfter, fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
 		}
 		where = fmt.Sprintf(" WHERE t.%s %s %s", id, than, l.In(schema.RoleID, ":id"))
 	}

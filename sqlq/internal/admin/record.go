@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )

@@ -1,6 +1,6 @@
 package consume
 
-import "github.com/settlemq/settle/internal/outage"
+import "github.com/settlemq/settle/internal/util/outage"
 
 // backgroundChecks reports the failures of a session's work that no claim or settlement depends on.
 type backgroundChecks struct {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/fallback"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/fallback"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/pick"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )

@@ -8,9 +8,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/runctx"
-	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -97,7 +96,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 
 		expiryFailures: symptom.NewReporter(ctx),
 	}
-	c.background = runctx.Of(ctx)
+	c.background = hook.RunValuesOf(ctx)
 	c.span = schema.LeaseOf(&l.Table)
 	c.tasks = newTasks(c.background)
 	c.uncountedSnoozes = schema.UncountedSnoozes(&q.Table, l, q.Name)
@@ -380,7 +379,7 @@ func (s *consumer) begin(ctx context.Context) {
 	if !mayIdle && s.checkRevived == nil {
 		return
 	}
-	found := s.probe(sqlcall.Once(ctx), admission.Start)
+	found := s.probe(hook.SQLOnce(ctx), admission.Start)
 	s.beginsIdle.Store(mayIdle && found.Empty)
 	s.watchRevived(ctx, found)
 }

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -33,7 +33,7 @@ func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration
 	ctx, end := s.admitCall(ctx)
 	defer end()
 	defer s.activity.polled.Store(true)
-	ctx = sqlcall.Poll(ctx)
+	ctx = hook.SQLPoll(ctx)
 	soon := 2 * s.queue.DB.Poll // covers the rows that the table poller reports
 	if in.DueSoon != nil && !s.manyDueSoon && s.queue.DB.Poll <= maxDueWait {
 		v.Delay = schema.Micros(soon)

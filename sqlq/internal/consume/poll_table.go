@@ -9,8 +9,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -249,7 +249,7 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 // poll queries the table. With notifications, polls are so rare that the pool would ping before
 // each one, so the poll itself serves as the ping.
 func (r *tablePoller) poll(ctx context.Context, vs *schema.Values) ([]any, error) {
-	ctx = sqlcall.Poll(ctx)
+	ctx = hook.SQLPoll(ctx)
 	if r.shared.listening() {
 		found, err := r.ask.Column(context.WithValue(ctx, driver.RepeatedKey{}, true), r.db.DB, vs)
 		if err == nil || ctx.Err() != nil {

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/backoff"
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/backoff"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -240,7 +240,7 @@ func (s *consumer) waitForAcks(ctx context.Context) error {
 		if none := s.claims.probe(ctx); s.queue.DB.Answered(none) { // claims fail as well
 			return s.receiveError(ctx, "claiming rows", began, none)
 		}
-		err = schema.ConfigErrorFrom(s.source, settingname.Database, "every ack is rejected, so no rows are claimed", "restore the privilege or object that the error names", s.queue.DB.Dialect.Explain(s.source, err))
+		err = schema.ConfigErrorFrom(s.source, hook.SettingDatabase, "every ack is rejected, so no rows are claimed", "restore the privilege or object that the error names", s.queue.DB.Dialect.Explain(s.source, err))
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: err})
 		select {
 		case <-s.stopped:
@@ -324,7 +324,7 @@ func (s *consumer) claimLimit(ctx context.Context, most int) (int, error) {
 			return 1, nil
 		}
 		reason := s.classify(why).Reason
-		config := schema.ConfigError(s.source, settingname.Database, fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", database.MaxAlike, reason),
+		config := schema.ConfigError(s.source, hook.SettingDatabase, fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", database.MaxAlike, reason),
 			"fix that cause or grant the missing privilege")
 		config.Err = innermost(why)
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: config})
@@ -359,7 +359,7 @@ func (s *core) hiddenRowsError(ctx context.Context) error {
 	if err != nil || reason == "" {
 		return err
 	}
-	return &settle.RefusedError{Reason: "row level security", Err: fmt.Errorf("%w: %w", ErrSuppressed, schema.ConfigError(s.source, settingname.Database, reason, fix))}
+	return &settle.RefusedError{Reason: "row level security", Err: fmt.Errorf("%w: %w", ErrSuppressed, schema.ConfigError(s.source, hook.SettingDatabase, reason, fix))}
 }
 
 // endBlindSessions ends idle sessions that can no longer see rows. Reopening them reports the fix.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/runctx"
-	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -25,7 +25,7 @@ import (
 type core struct {
 	queue         *Queue
 	source        string
-	background    runctx.Values // of Open, for the calls that the session initiates
+	background    hook.RunValues // of Open, for the calls that the session initiates
 	reg           settle.Registration
 	layout        *schema.Layout
 	stmts         *schema.Statements

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/settlemq/settle/internal/fallback"
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"

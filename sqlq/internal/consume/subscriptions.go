@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -36,7 +36,7 @@ func ConsumesAny(s *database.Shared) bool { return len(registryOf(s).hub.queues(
 
 // SessionValues returns the context values of any open session, or else of the last one that closed.
 // They are for statements that touch no table, on a pool that requires a tenant.
-func SessionValues(s *database.Shared) runctx.Values {
+func SessionValues(s *database.Shared) hook.RunValues {
 	h := &registryOf(s).hub
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -95,7 +95,7 @@ func (s *registry) join(l schema.QueueKey, sleeper *sleeper) (leave func()) {
 type hub struct {
 	mu         sync.Mutex // guards the fields below
 	sleepers   map[schema.QueueKey][]*sleeper
-	lastValues runctx.Values // of the session that left last
+	lastValues hook.RunValues // of the session that left last
 }
 
 func (h *hub) join(l schema.QueueKey, s *sleeper) {

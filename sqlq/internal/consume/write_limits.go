@@ -3,7 +3,7 @@ package consume
 import (
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/util/backoff"
 )
 
 // This file computes the time limits of settlements and renewals. The server reports a lock, so that one

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

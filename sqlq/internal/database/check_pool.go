@@ -3,7 +3,7 @@ package database
 import (
 	"context"
 
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -23,6 +23,6 @@ func (db *Database) CheckPool(ctx context.Context, source string) (weak []error,
 	if weak, err = d.CheckPool(ctx, db.DB, source); err != nil {
 		return nil, db.Dialect.Explain(source, err)
 	}
-	CheckForReplica(sqlcall.Once(ctx), db)
+	CheckForReplica(hook.SQLOnce(ctx), db)
 	return weak, nil
 }

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"log/slog"
 
-	"github.com/settlemq/settle/internal/fallback"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/fallback"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // This file repeats a failed group of rows in parts. A trigger can raise any error code for one row,

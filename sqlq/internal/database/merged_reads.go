@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/gather"

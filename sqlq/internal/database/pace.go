@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // This file has the one rule by which bulk work leaves the database to others: each step first rests for

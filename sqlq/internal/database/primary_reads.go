@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"iter"
 
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -35,7 +35,7 @@ type primaryAsker interface {
 }
 
 // Primary returns an Execer whose reads see every commit. If one reaches a replica anyway, its error
-// matches [sqlcall.ErrReplica].
+// matches [hook.ErrReplica].
 func Primary(db *Database) driver.Execer {
 	if d, ok := db.Dialect.(replicator); ok {
 		return primary{Execer: db.DB, dialect: d}
@@ -61,15 +61,15 @@ func Reader(db *Database) driver.Execer {
 }
 
 // Confirm calls read on the pool, and again on the primary if its error matches missing. If only a replica
-// answers, the result matches both missing and [sqlcall.ErrReplica].
+// answers, the result matches both missing and [hook.ErrReplica].
 func Confirm[T any](db *Database, missing error, read func(driver.Execer) (T, error)) (T, error) {
 	found, err := read(db.DB)
 	if _, replicates := db.Dialect.(replicator); !replicates || !errors.Is(err, missing) {
 		return found, err
 	}
 	confirmed, failed := read(PrimaryIfAny(db))
-	if errors.Is(failed, sqlcall.ErrReplica) {
-		return found, fmt.Errorf("%w, but %w", err, sqlcall.ErrReplica)
+	if errors.Is(failed, hook.ErrReplica) {
+		return found, fmt.Errorf("%w, but %w", err, hook.ErrReplica)
 	}
 	return confirmed, failed
 }
@@ -87,12 +87,12 @@ func (p primary) Batch(ctx context.Context, reads []driver.Step) error {
 			return err
 		}
 		if replica {
-			return sqlcall.ErrReplica
+			return hook.ErrReplica
 		}
 	}
 	err := p.Execer.Batch(ctx, p.dialect.OnPrimary(reads))
 	if p.dialect.ReadOnly(err) {
-		return fmt.Errorf("%w: %w", sqlcall.ErrReplica, err)
+		return fmt.Errorf("%w: %w", hook.ErrReplica, err)
 	}
 	if unsure, ok := errors.AsType[*driver.UnsureError](err); ok { // there was nothing to commit
 		return unsure.Unwrap()
@@ -142,7 +142,7 @@ func CheckForReplica(ctx context.Context, db *Database) {
 			logs.For(ctx, cmp.Or(logs.Of(ctx), db.Logger)).Warn("reads reach a replica; its lag delays jobs", "hint", d.ReplicaFix())
 		}
 	}
-	if db.Answered(err) && !errors.Is(err, sqlcall.ErrReplica) { // the next statement reports an outage
+	if db.Answered(err) && !errors.Is(err, hook.ErrReplica) { // the next statement reports an outage
 		WarnOnce(db, "", "cannot check whether reads reach a replica", "error", err, "hint", d.ReplicaFix())
 	}
 }

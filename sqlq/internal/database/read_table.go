@@ -3,7 +3,7 @@ package database
 import (
 	"context"
 
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/replay"
@@ -17,7 +17,7 @@ func ReadTable(ctx context.Context, db *Database, t *schema.Table, purpose strin
 	admitted := func(ctx context.Context) error {
 		ctx, leave := Admit(ctx, db, class, t.Name, 0) // taken earlier, it would keep the queues from overlapping
 		defer leave()
-		return read(sqlcall.Once(ctx), SharedQueries(db))
+		return read(hook.SQLOnce(ctx), SharedQueries(db))
 	}
 	if db.SessionsVary { // tenants get different results
 		return admitted(ctx)

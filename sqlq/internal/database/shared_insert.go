@@ -8,7 +8,7 @@ import (
 	"log/slog"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -79,7 +79,7 @@ type HandlerContext struct {
 
 type handlerContextKey struct{}
 
-var _ runctx.CallKey = handlerContextKey{}
+var _ hook.CallKey = handlerContextKey{}
 
 func (handlerContextKey) BelongsToCall() {}
 

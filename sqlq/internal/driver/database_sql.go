@@ -7,8 +7,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/util/backoff"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // SQLTx adapts a database/sql transaction. It returns nil if tx is nil.

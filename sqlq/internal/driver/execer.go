@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/sqlexec"
+	"github.com/settlemq/settle/internal/util/sqlexec"
 )
 
 // Execer runs SQL on a pool, on one connection or in a transaction.

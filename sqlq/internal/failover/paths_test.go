@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/periodic"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/settlemem"
@@ -281,7 +281,7 @@ func (s *site) scheduler(t *testing.T) path {
 			Name: "tick", When: schedule.Every(time.Second), Missed: schedule.MissedAll,
 			To: engine.NewQueue(c.Database(), jobs("slots")),
 			Message: func(at time.Time) settle.Message {
-				if !periodic.IsSample(at) {
+				if !hook.IsSampleTime(at) {
 					start()
 				}
 				return message("", at.Unix())

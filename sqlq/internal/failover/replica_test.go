@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/pooler"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
@@ -94,7 +94,7 @@ func (r *replica) setSnapshot(conn engine.Conn) {
 
 // lock returns the locked snapshot if it answers the statements, or nil.
 func (r *replica) lock(ctx context.Context, steps ...engine.Step) engine.Conn {
-	if sqlcall.IsPoll(ctx) || slices.ContainsFunc(steps, func(s engine.Step) bool { return pooler.NeedsPrimary(s.SQL) }) {
+	if hook.IsSQLPoll(ctx) || slices.ContainsFunc(steps, func(s engine.Step) bool { return pooler.NeedsPrimary(s.SQL) }) {
 		return nil
 	}
 	r.mu.Lock()

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/panics"
 )
 
 // linger is how long a worker waits for further items, before its first batch and after each.

@@ -4,15 +4,15 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file writes the SQL that creates and drops one table, column or index, in its plain and its
 // resumable form.
 
 // ColumnMarker is for a database whose column migrations can be repeated. Without it, they rely on
-// the transaction of the migration tool. The comment [migration.ColumnMark] distinguishes the column
+// the transaction of the migration tool. The comment [schemastep.ColumnMark] distinguishes the column
 // of an earlier run from an application's column of the same name.
 type ColumnMarker interface {
 	// RejectUnmarkedColumn fails if the column of a role exists without the mark.
@@ -39,7 +39,7 @@ func indexObject(i *schema.Index) string { return "index " + i.Suffix }
 
 // objectsOf returns the objects of a table that has these indexes.
 func objectsOf(t *schema.Table, indexes []schema.Index) []string {
-	all := []string{migration.TableObject}
+	all := []string{schemastep.TableObject}
 	for _, r := range schema.Roles() {
 		if t.ColumnName(r) != "" {
 			all = append(all, columnObject(t, r))
@@ -62,8 +62,8 @@ func (p *plan) requireColumns() string {
 }
 
 // checkColumn returns the change that fails if the application has a column with the role's name.
-func (p *plan) checkColumn(r schema.Role) migration.Change {
-	c := migration.Change{Object: columnObject(p.table, r)}
+func (p *plan) checkColumn(r schema.Role) schemastep.Change {
+	c := schemastep.Change{Object: columnObject(p.table, r)}
 	if ddl, ok := p.dialect.(ColumnMarker); ok {
 		c.Resumable.Up = ddl.RejectUnmarkedColumn(p.table, r)
 	}
@@ -72,42 +72,42 @@ func (p *plan) checkColumn(r schema.Role) migration.Change {
 
 // addColumn returns the change that adds the column of a role. Its Down also drops an unmarked column,
 // because CreateTable, a baseline and the plain SQL write no mark.
-func (p *plan) addColumn(r schema.Role) migration.Change {
+func (p *plan) addColumn(r schema.Role) schemastep.Change {
 	t := p.table
 	d := p.dialect
 	drop := fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", p.quotedTable(), d.Quote(t.ColumnName(r)))
-	plain := migration.Script{Up: d.AddColumn(t, r), Down: []string{drop}}
-	c := migration.Change{Object: columnObject(t, r), Plain: plain, Resumable: plain}
+	plain := schemastep.Script{Up: d.AddColumn(t, r), Down: []string{drop}}
+	c := schemastep.Change{Object: columnObject(t, r), Plain: plain, Resumable: plain}
 	if ddl, ok := d.(ColumnMarker); ok {
-		c.Resumable = migration.Script{Up: ddl.AddMarkedColumn(t, r), Down: ddl.RemoveColumn(t, r)}
+		c.Resumable = schemastep.Script{Up: ddl.AddMarkedColumn(t, r), Down: ddl.RemoveColumn(t, r)}
 	}
 	return c
 }
 
 // ensureColumns returns changes that add the table's columns for the roles unless they exist. They
 // are not reverted.
-func (p *plan) ensureColumns(roles ...schema.Role) []migration.Change {
-	var all []migration.Change
+func (p *plan) ensureColumns(roles ...schema.Role) []schemastep.Change {
+	var all []schemastep.Change
 	for _, r := range roles {
 		if p.table.ColumnName(r) == "" {
 			continue
 		}
-		script := migration.Script{Up: p.dialect.EnsureColumn(p.table, r)}
-		all = append(all, migration.Change{Object: columnObject(p.table, r), Plain: script, Resumable: script})
+		script := schemastep.Script{Up: p.dialect.EnsureColumn(p.table, r)}
+		all = append(all, schemastep.Change{Object: columnObject(p.table, r), Plain: script, Resumable: script})
 	}
 	return all
 }
 
 // tuneForRecord returns the change of storage settings. It belongs to the owner of FinalState.
-func (p *plan) tuneForRecord(tuner schema.RecordTuner) migration.Change {
+func (p *plan) tuneForRecord(tuner schema.RecordTuner) schemastep.Change {
 	up, down := tuner.TuneForRecord(p.table)
-	script := migration.Script{Up: []string{up}, Down: []string{down}}
-	return migration.Change{Object: columnObject(p.table, schema.RoleFinalState), Plain: script, Resumable: script}
+	script := schemastep.Script{Up: []string{up}, Down: []string{down}}
+	return schemastep.Change{Object: columnObject(p.table, schema.RoleFinalState), Plain: script, Resumable: script}
 }
 
 // indexChange is a change that builds an index.
 type indexChange struct {
-	migration.Change
+	schemastep.Change
 	index *schema.Index
 	alone bool // it cannot run in a transaction
 }
@@ -115,8 +115,8 @@ type indexChange struct {
 // addIndex returns the change that builds an index on a new column.
 func (p *plan) addIndex(i *schema.Index) indexChange {
 	add, alone := p.dialect.AddIndex(p.table.Assumed(p.dialect), i)
-	plain := migration.Script{Up: []string{add}, Down: p.dropIndex(i)}
-	return indexChange{migration.Change{Object: indexObject(i), Plain: plain, Resumable: p.ownIndex(i).Resumable}, i, alone}
+	plain := schemastep.Script{Up: []string{add}, Down: p.dropIndex(i)}
+	return indexChange{schemastep.Change{Object: indexObject(i), Plain: plain, Resumable: p.ownIndex(i).Resumable}, i, alone}
 }
 
 // ensureIndex returns a change that builds an index unless it exists. Its Down drops only the remains
@@ -125,11 +125,11 @@ func (p *plan) ensureIndex(i *schema.Index) indexChange {
 	t := p.table
 	d := p.dialect
 	build, alone := d.EnsureIndex(t.Assumed(d), i)
-	script := migration.Script{Up: build}
-	c := migration.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: p.removeIndex(i)}
+	script := schemastep.Script{Up: build}
+	c := schemastep.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: p.removeIndex(i)}
 	if repairer, ok := d.(IndexRepairer); ok {
 		drop := repairer.DropInvalidIndex(t, i)
-		c.Resumable = migration.Script{Up: append([]string{drop}, build...), Down: []string{drop}}
+		c.Resumable = schemastep.Script{Up: append([]string{drop}, build...), Down: []string{drop}}
 	}
 	return indexChange{c, i, alone}
 }

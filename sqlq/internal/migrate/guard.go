@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file keeps migrations away from an application's table that has the name of one of settle's.
@@ -26,9 +26,9 @@ func guardMessage(t *schema.Table) string {
 
 // Creation returns the script that creates a table with the statements, and drops it. Both directions
 // reject an existing table that lacks one of the columns, and both can be repeated.
-func Creation(d schema.Dialect, t *schema.Table, columns, statements []string) migration.Script {
+func Creation(d schema.Dialect, t *schema.Table, columns, statements []string) schemastep.Script {
 	// The guard follows CREATE TABLE, whose table may hide another one on the search path.
-	return migration.Script{
+	return schemastep.Script{
 		Up:   slices.Concat(d.CreateGuarded(t, statements[0], columns, guardMessage(t)), statements[1:]),
 		Down: d.DropGuarded(t, columns, guardMessage(t)),
 	}

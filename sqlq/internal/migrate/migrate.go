@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // Database is what a migration needs of a database.
@@ -39,7 +39,7 @@ func Run(ctx context.Context, db Database, sets []sqlq.Migrations) error {
 		return err
 	}
 	logger := logs.For(ctx, db.Logger)
-	ctx = sqlcall.Once(ctx)
+	ctx = hook.SQLOnce(ctx)
 	catalog := &driver.Pipeline{Execer: db.Pool}
 	var tables []*tableMigration
 	var reads []func(context.Context) error
@@ -69,7 +69,7 @@ func targetsOf(dialect string, sets []sqlq.Migrations) ([]*Target, error) {
 	var all []*Target
 	included := make(map[*Target]bool)
 	for i, set := range sets {
-		targets, err := migration.Targets(set)
+		targets, err := schemastep.Targets(set)
 		if err != nil {
 			return nil, fmt.Errorf("%s: Migrate: set %d: %w", dialect, i+1, err)
 		}

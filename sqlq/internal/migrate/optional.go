@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file builds migrations 7 to 12, which add the Priority and ProcessedAt columns.
@@ -79,7 +79,7 @@ func (s *optionalSteps) addPlain() {
 
 // addProcessedAt returns the change that adds the ProcessedAt column, if the table has one. Its Down
 // deletes the completed rows, which would count as waiting without the column.
-func (s *optionalSteps) addProcessedAt() []migration.Change {
+func (s *optionalSteps) addProcessedAt() []schemastep.Change {
 	if s.table.ProcessedAt == "" {
 		return nil
 	}
@@ -88,11 +88,11 @@ func (s *optionalSteps) addProcessedAt() []migration.Change {
 	purge := fmt.Sprintf("DELETE FROM %s AS t WHERE t.%s IS NOT NULL", s.quotedTable(), s.dialect.Quote(s.table.ProcessedAt))
 	c.Plain.Down = append([]string{purge}, c.Plain.Down...)
 	c.Resumable = c.Plain
-	return []migration.Change{c}
+	return []schemastep.Change{c}
 }
 
 // next adds a step under the next number.
-func (s *optionalSteps) next(name string, changes ...migration.Change) {
+func (s *optionalSteps) next(name string, changes ...schemastep.Change) {
 	s.add(s.step(s.version, name, changes...))
 	s.version++
 }

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // plan collects the steps that build a table, in the order of their versions.
@@ -13,7 +13,7 @@ type plan struct {
 	dialect schema.Dialect
 	table   *schema.Table // after the last step
 	current schema.Table  // after the steps so far
-	steps   []migration.Step
+	steps   []schemastep.Step
 	target  *Target
 
 	firstColumns []string        // of the first step; they identify the table as settle's
@@ -37,15 +37,15 @@ func newPlan(t *schema.Table, d schema.Dialect, later ...schema.Role) *plan {
 func (p *plan) migrations() sqlq.Migrations {
 	var all sqlq.Migrations
 	for _, s := range p.steps {
-		all = append(all, migration.Export(s).(sqlq.Migration))
+		all = append(all, schemastep.Export(s).(sqlq.Migration))
 	}
-	migration.SetTarget(all, p.target)
+	schemastep.SetTarget(all, p.target)
 	return all
 }
 
 // step returns a step that is named after the table and what it changes.
-func (p *plan) step(version int, what string, changes ...migration.Change) migration.Step {
-	return migration.Step{
+func (p *plan) step(version int, what string, changes ...schemastep.Change) schemastep.Step {
+	return schemastep.Step{
 		Version: version,
 		Name:    p.table.Name + "_" + what,
 		Table:   p.canonicalName(),
@@ -56,9 +56,9 @@ func (p *plan) step(version int, what string, changes ...migration.Change) migra
 }
 
 // creationStep returns a step that creates the table with statements that can be repeated.
-func (p *plan) creationStep(version int, what string, statements []string) migration.Step {
+func (p *plan) creationStep(version int, what string, statements []string) schemastep.Step {
 	script := Creation(p.dialect, p.table, p.firstColumns, statements)
-	s := p.step(version, what, migration.Change{Object: migration.TableObject, Plain: script, Resumable: script})
+	s := p.step(version, what, schemastep.Change{Object: schemastep.TableObject, Plain: script, Resumable: script})
 	s.Guard = ""
 	s.Creates = true
 	return s
@@ -74,12 +74,12 @@ func (p *plan) quotedTable() string {
 }
 
 // add appends a step. The first step after a NoTransaction step verifies the index of that step.
-func (p *plan) add(s migration.Step) {
+func (p *plan) add(s schemastep.Step) {
 	for _, c := range s.Changes {
 		p.objects = append(p.objects, c.Object)
 	}
 	if repairer, ok := p.dialect.(IndexRepairer); ok && !s.NoTransaction && len(p.unverified) > 0 {
-		var check migration.Change
+		var check schemastep.Change
 		for n, i := range p.unverified {
 			check.Resumable.Up = append(check.Resumable.Up, repairer.VerifyIndex(p.table, i))
 			p.steps[len(p.steps)-1-n].Verified = true
@@ -91,7 +91,7 @@ func (p *plan) add(s migration.Step) {
 }
 
 // indexStep returns the step that builds one index.
-func (p *plan) indexStep(version int, what string, c indexChange) migration.Step {
+func (p *plan) indexStep(version int, what string, c indexChange) schemastep.Step {
 	s := p.step(version, what+"_index", c.Change)
 	s.NoTransaction = c.alone
 	if repairer, ok := p.dialect.(IndexRepairer); ok && c.alone {
@@ -124,8 +124,8 @@ func (p *plan) create(version int) {
 // index that they need.
 func (p *plan) addColumns(version int, roles ...schema.Role) {
 	before := p.current.AllIndexes()
-	var checks []migration.Change // they run first, because MySQL cannot roll back a step
-	var changes []migration.Change
+	var checks []schemastep.Change // they run first, because MySQL cannot roll back a step
+	var changes []schemastep.Change
 	name := ""
 	for _, r := range roles {
 		column := p.table.ColumnName(r)

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file adds columns to a table whose columns have no roles.
@@ -26,13 +26,13 @@ type ColumnsAlterer interface {
 // ExtendedMigrations returns the migration numbered first, which runs g.Create, and the one numbered second,
 // which adds g.Added. what names the second.
 func (g *Target) ExtendedMigrations(d schema.Dialect, first, second int, what string) sqlq.Migrations {
-	p := &plan{dialect: d, table: &g.Table, target: g, firstColumns: g.Columns, objects: []string{migration.TableObject}}
+	p := &plan{dialect: d, table: &g.Table, target: g, firstColumns: g.Columns, objects: []string{schemastep.TableObject}}
 	creation := p.creationStep(first, "", []string{g.Create})
 	creation.Name = g.Table.Name
 	p.add(creation)
 
 	script := alterColumns(d, &g.Table, g.Added)
-	addition := p.step(second, what, migration.Change{Object: "columns " + what, Plain: script, Resumable: script})
+	addition := p.step(second, what, schemastep.Change{Object: "columns " + what, Plain: script, Resumable: script})
 	p.add(addition)
 
 	var definitions, names []string
@@ -50,7 +50,7 @@ func (g *Target) ExtendedMigrations(d schema.Dialect, first, second int, what st
 }
 
 // alterColumns returns the script that adds and drops the columns. The first shows whether that is done.
-func alterColumns(d schema.Dialect, t *schema.Table, columns []AddedColumn) (script migration.Script) {
+func alterColumns(d schema.Dialect, t *schema.Table, columns []AddedColumn) (script schemastep.Script) {
 	var add, drop []string
 	for _, c := range columns {
 		add = append(add, "ADD COLUMN "+c.Name+" "+c.Definition)

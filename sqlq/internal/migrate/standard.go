@@ -2,8 +2,8 @@ package migrate
 
 import (
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // This file lists the numbered migrations of the standard tables.
@@ -35,7 +35,7 @@ func QueueMigrations(t *schema.Table, d schema.Dialect) sqlq.Migrations {
 	// The steps of sqlq.Standard equal the first steps of sqlq.Jobs, so their targets must be equal too.
 	p.target.Includes = standard
 	all := p.migrations()
-	migration.SetTarget(all[:standardSteps], standard)
+	schemastep.SetTarget(all[:standardSteps], standard)
 	return all
 }
 

@@ -5,7 +5,7 @@ package purgepass
 import (
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/util/backoff"
 )
 
 const (

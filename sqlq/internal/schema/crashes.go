@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/hook"
 )
 
 // This file counts crashes for settle.Options.MaxCrashes. The count is a note in the Cause column, so
@@ -44,23 +44,23 @@ func CheckCrashCounting(t *Table, source string) error {
 	default:
 		return nil
 	}
-	return ConfigError(source, settingname.MaxCrashes, reason, fix+", or remove MaxCrashes")
+	return ConfigError(source, hook.SettingMaxCrashes, reason, fix+", or remove MaxCrashes")
 }
 
 // CountCrashes makes the statements that are built from l afterwards count crashes.
 func CountCrashes(l *Layout, source string) error {
 	if length := l.Column(RoleCause).Length; !CanMark(l) || length > 0 && length < minNoteLength {
-		return ConfigError(source, settingname.MaxCrashes, fmt.Sprintf("column %q cannot hold the crash count", l.Cause),
+		return ConfigError(source, hook.SettingMaxCrashes, fmt.Sprintf("column %q cannot hold the crash count", l.Cause),
 			fmt.Sprintf("make it a text column of at least %d characters, or remove MaxCrashes", minNoteLength))
 	}
 	switch charset := l.Column(RoleCause).Charset; charset {
 	case "ucs2", "utf16", "utf16le", "utf32": // MySQL's Join builds marks from ASCII bytes
-		return ConfigError(source, settingname.MaxCrashes, fmt.Sprintf("column %q cannot hold the crash count in the character set %s", l.Cause, charset),
+		return ConfigError(source, hook.SettingMaxCrashes, fmt.Sprintf("column %q cannot hold the crash count in the character set %s", l.Cause, charset),
 			"convert it to utf8mb4, or remove MaxCrashes")
 	}
 	l.countsCrashes = true
 	if c := l.d.Claim(l); !strings.Contains(c.Rows, ClaimedAttempt(l, "t.")) && !strings.Contains(c.Rows, ClaimedAttempt(l, "")) {
-		return ConfigError(source, settingname.MaxCrashes, "this database's claims do not count crashes", "remove MaxCrashes")
+		return ConfigError(source, hook.SettingMaxCrashes, "this database's claims do not count crashes", "remove MaxCrashes")
 	}
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/format/headers"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/keylookup"
 )

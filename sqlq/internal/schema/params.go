@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/jobkey"
+	"github.com/settlemq/settle/internal/format/jobkey"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file adds the job record to the claims and settlements of a row. Package internal/record
+// This file adds the job record to the claims and settlements of a row. Package internal/format/record
 // defines the stored format. MySQL applies assignments from left to right, so those of the record come
 // first in a statement.
 

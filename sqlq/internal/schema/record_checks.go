@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/format/record"
 )
 
 // This file validates the settings and the columns of the job record.

@@ -3,7 +3,7 @@ package schema
 import (
 	"fmt"
 
-	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/format/steplog"
 )
 
 // This file builds the statements that read and write the Steps column under a delivery's fence.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/settingname"
-	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -158,7 +158,7 @@ func Validate(t *Table, source string) error {
 	case t.Group != "" && t.GroupValue == "":
 		return ConfigError(source, "GroupValue", "Group is set without GroupValue", "set GroupValue")
 	case t.Group == "" && t.GroupValue != "":
-		return ConfigError(source, settingname.Group, "GroupValue is set without Group", "set Group to the column that holds the queue name")
+		return ConfigError(source, hook.SettingGroup, "GroupValue is set without Group", "set Group to the column that holds the queue name")
 	}
 	if err := t.checkForm(source); err != nil {
 		return err

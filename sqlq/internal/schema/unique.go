@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -132,7 +132,7 @@ func (l *Layout) HasTextKeys() bool {
 
 // CheckUnique validates the Unique field of a message, independently of any table.
 func CheckUnique(m *settle.Message) error {
-	if err := lifetime.CheckScope(m); err != nil {
+	if err := backend.CheckUniqueScope(m); err != nil {
 		return err
 	}
 	switch u := &m.Unique; {

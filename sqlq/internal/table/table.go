@@ -17,8 +17,8 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/migrate"
-	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/schemastep"
 )
 
 // Table is one side table. It holds no connection and caches nothing, so it is safe for concurrent
@@ -130,7 +130,7 @@ func (t *Table) Migrations(create string) sqlq.Migrations {
 	named := schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}}
 	script := migrate.Creation(t.DB.Dialect, &named, t.Columns, []string{create})
 	all := sqlq.Migrations{{Version: 1, Name: t.Name, Up: script.Up, Down: script.Down}}
-	migration.SetTarget(all, &migrate.Target{
+	schemastep.SetTarget(all, &migrate.Target{
 		Dialect: t.DB.Dialect.Name(),
 		Table:   named,
 		Columns: t.Columns,

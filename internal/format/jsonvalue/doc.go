@@ -1,0 +1,2 @@
+// Package jsonvalue encodes and decodes the values of applications: arguments, results and message bodies.
+package jsonvalue

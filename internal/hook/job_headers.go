@@ -1,0 +1,12 @@
+package hook
+
+// The headers that carry job.AttemptLimit and job.TimeLimit, as strings.
+const (
+	HeaderAttemptLimit = "x-settle-attempt-limit" // a decimal number
+	HeaderTimeLimit    = "x-settle-time-limit"    // in the format of time.ParseDuration
+)
+
+// HeaderOneAttempt marks a job whose type had an attempt limit of 1 when it was enqueued. Its value is the
+// name of that type, so it has no effect on a message of another type that copies the headers. Only the
+// relay of an outbox reads it; a worker applies the limit of its own code.
+const HeaderOneAttempt = "x-settle-one-attempt"

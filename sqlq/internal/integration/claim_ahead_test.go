@@ -1,0 +1,62 @@
+package integration_test
+
+import (
+	"context"
+	"database/sql"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+func TestClaimAhead_LeasesWaitingRowsAndReleasesThem(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		table := sqlq.Standard("jobs", "main")
+		table.ClaimAhead = 3
+		q := sqltest.Create(t, db, table)
+		sqltest.Publish(t, q, "a", "b", "c", "d", "e", "f", "g", "h")
+		finish := make(chan struct{})
+		var sub *settle.Subscription
+		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
+			sub = rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome {
+				<-finish
+				return settle.Ack()
+			}, settle.Options{Workers: 2})
+		})
+		const leased = "SELECT count(*) FROM jobs WHERE locked_until IS NOT NULL"
+		sqltest.Eventually(t, db, 5, leased)
+		paused := make(chan error, 1)
+		go func() { paused <- sub.Pause(t.Context()) }()
+		require.Eventually(t, func() bool { return sqltest.One[int](t, db, leased) <= 2 }, sqltest.Deadline, 20*time.Millisecond, "waiting rows are released while handlers run")
+		close(finish)
+		require.NoError(t, <-paused)
+		require.NoError(t, stop())
+		assert.Zero(t, sqltest.One[int](t, db, leased+" OR attempt > 1"))
+		assert.GreaterOrEqual(t, sqltest.One[int](t, db, "SELECT count(*) FROM jobs"), 6)
+	})
+}
+
+func TestClaimAhead_RejectsUnsupportedSettings(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqltest.SQLite)
+	sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+	queue := func(ahead int, f sqlq.Form) *engine.Queue {
+		table := sqltest.In(sqlq.Standard("jobs", "main"), f)
+		table.ClaimAhead = ahead
+		return engine.NewQueue(db, table)
+	}
+	inTx, _ := engine.Transactional[*sql.Tx](queue(1, sqlq.Lease{}), engine.TxRules{}, nil, nil)
+	for reason, source := range map[string]settle.Source{
+		"negative": queue(-1, sqlq.Lease{}), "Lease form": queue(1, sqlq.AdvisoryLock{}), "prefetch of 8": queue(5, sqlq.Lease{}), "transaction": inTx,
+	} {
+		err := sqltest.OpenError(t, source, settle.Registration{Workers: 4, Prefetch: 8})
+		assert.Equal(t, "ClaimAhead", err.Setting)
+		assert.ErrorContains(t, err, reason)
+	}
+}
