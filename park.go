@@ -113,8 +113,7 @@ func (r *rejectionLog) add(reason string, n int) (count int, report bool) {
 func (sub *Subscription) reportRejection(n Notice) {
 	n.Kind = NoticeRefused
 	reason := "no reason"
-	var r *RefusedError
-	if errors.As(n.Err, &r) {
+	if r, ok := errors.AsType[*RefusedError](n.Err); ok {
 		reason = r.Reason
 	} else if n.Err != nil {
 		reason = n.Err.Error()

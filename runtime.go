@@ -331,8 +331,7 @@ func (e *execution) open(subs []*Subscription, errs []error) ([]*session, error)
 			if sub.removed.Err() != nil {
 				errs[i] = nil // it ends without a session
 			}
-			var config *ConfigError
-			if errors.As(errs[i], &config) {
+			if _, ok := errors.AsType[*ConfigError](errs[i]); ok {
 				cancel() // the start has failed, so stop the other attempts
 			}
 		})

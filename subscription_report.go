@@ -225,8 +225,7 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 	attrs := append(d.appendLogAttrs(make([]slog.Attr, 0, 5)), slog.String("verdict", v.String()))
 	if v.Cause != nil {
 		attrs = append(attrs, slog.Any("cause", v.Cause))
-		var p *PanicError
-		if errors.As(v.Cause, &p) {
+		if p, ok := errors.AsType[*PanicError](v.Cause); ok {
 			attrs = append(attrs, slog.String("stack", string(p.Stack)))
 		}
 	}

@@ -232,8 +232,7 @@ func (sub *Subscription) swapState(from, to State, was, err error) {
 
 // stateForError returns the state of a subscription that cannot receive because of err.
 func stateForError(err error) State {
-	var config *ConfigError
-	if errors.As(err, &config) {
+	if _, ok := errors.AsType[*ConfigError](err); ok {
 		return StateRefused
 	}
 	return StateLost

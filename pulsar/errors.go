@@ -141,8 +141,7 @@ func classify(err error, permission string) diagnosis {
 	case clientlib.IsInvalidMessage(err):
 		return diagnosis{kind: kindRejected, reason: "message size limit of the broker exceeded", fix: "publish smaller messages, or set Publisher.Chunks"}
 	}
-	var other *permissionError
-	if errors.As(err, &other) {
+	if other, ok := errors.AsType[*permissionError](err); ok {
 		permission = other.permission
 	}
 	unknown := diagnosis{}

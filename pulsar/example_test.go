@@ -44,8 +44,7 @@ func Example() {
 // New validates the settings without connecting.
 func ExampleNew() {
 	_, err := pulsar.New(pulsar.Config{URL: "http://localhost:8080"})
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok {
 		fmt.Println(config.Setting+":", config.Reason)
 		fmt.Println(config.Fix)
 	}

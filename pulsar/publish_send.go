@@ -297,8 +297,7 @@ func (s *sender) isChunked(m *client.ProducerMessage) bool {
 
 // isMessageError reports whether a send error concerns only its message, not the topic.
 func isMessageError(err error) bool {
-	var denied *rejectionError
-	if errors.As(err, &denied) {
+	if denied, ok := errors.AsType[*rejectionError](err); ok {
 		return denied.identified && classify(err, permProduce).kind == kindRejected
 	}
 	return clientlib.IsInvalidMessage(err) || clientlib.IsSchemaRejection(err)

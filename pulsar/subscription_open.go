@@ -399,8 +399,7 @@ func (s *settings) subscribe(ctx context.Context, at *hostClients, prepare func(
 // openError converts an error from opening a session. An error that would affect every message becomes
 // a ConfigError, even if it may be temporary.
 func (s *settings) openError(setting string, err error) error {
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if _, ok := errors.AsType[*settle.ConfigError](err); ok {
 		return err
 	}
 	permission := permConsume

@@ -102,8 +102,7 @@ func (n *node) amqpConfig(name string, login Credentials) amqp.Config {
 // server or TLS rejects these settings. Any other error means that the server is unavailable.
 func (b *Broker) dialError(n *node, user string, err error) error {
 	config := tlsConfigError(err)
-	var reply *amqp.Error
-	if errors.As(err, &reply) {
+	if reply, ok := errors.AsType[*amqp.Error](err); ok {
 		config = b.loginError(n, user, reply)
 		if config == nil && !reply.Server {
 			// amqp091-go only guesses why the peer hung up. Our mechanism asks the server to report

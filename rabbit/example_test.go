@@ -40,8 +40,7 @@ func Example() {
 // New rejects a URL in which the password's end is ambiguous, and does not quote it.
 func ExampleNew() {
 	_, err := rabbit.New(rabbit.Config{URLs: []string{"amqp://app:se#cret@localhost/"}})
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok {
 		fmt.Println(config.Setting+":", config.Reason)
 	}
 	// Output: URLs[0]: the URL contains an unescaped #
@@ -76,8 +75,7 @@ func ExampleBroker_Declare() {
 		Queues:    []rabbit.Queue{{Name: "orders", DeadLetter: &rabbit.DeadLetterRoute{Exchange: "shop.dlx"}}},
 		Bindings:  []rabbit.Binding{{Exchange: "shop", Queue: "orders", Key: "order.#"}},
 	})
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok {
 		fmt.Println(config.Reason)
 	}
 	// Output: exchange "shop.dlx" has no binding that matches its dead letters, so they would be dropped silently

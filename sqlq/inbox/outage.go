@@ -46,8 +46,7 @@ func (w *deliveryWait) report(err error) {
 		w.status.waiting.Add(1)
 	}
 	kind := settle.NoticeReceiveFailed
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if _, ok := errors.AsType[*settle.ConfigError](err); ok {
 		kind = settle.NoticeFailed
 	}
 	w.status.send(settle.Notice{Kind: kind, Delivery: w.d, Err: err})

@@ -114,8 +114,7 @@ func (b *Box[T]) invalidate() {
 func (b *Box[T]) read(ctx context.Context, ex driver.Execer) (*layout, error) {
 	d := b.db.Dialect
 	l, err := b.db.Layout(ctx, ex, b.definition(), b.store.Source)
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok {
 		config.Setting = "Table"
 		schema.AdviseOwnMigrations(err)
 	}

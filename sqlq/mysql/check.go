@@ -46,8 +46,7 @@ func (dialect) Taken(err error) bool {
 
 // Explain adds the source and a fix to err. It returns a ConfigError if a retry cannot help.
 func (d dialect) Explain(source string, err error) error {
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok {
 		if config.Source == "" {
 			config.Source = source
 		}

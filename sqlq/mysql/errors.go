@@ -111,8 +111,7 @@ const userDefinedState = "45000"
 
 // errorNumber returns the server's error number, or 0 if err does not come from the server.
 func errorNumber(err error) uint16 {
-	var refused *mysqldriver.MySQLError
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*mysqldriver.MySQLError](err); ok {
 		return refused.Number
 	}
 	return 0
@@ -141,8 +140,7 @@ func (dialect) Answer(err error) (schema.Answer, string) {
 	if isSystemError(e) {
 		a = schema.Away
 	}
-	var c *connectError
-	if errors.As(err, &c) { // no statement was rejected
+	if _, ok := errors.AsType[*connectError](err); ok { // no statement was rejected
 		if a == schema.Refused {
 			a = schema.SetUp
 		}

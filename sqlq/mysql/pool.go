@@ -246,8 +246,7 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 			c.used = true
 			return nil
 		}
-		var refused *mysqldriver.MySQLError
-		if errors.As(err, &refused) {
+		if _, ok := errors.AsType[*mysqldriver.MySQLError](err); ok {
 			c.used = true
 			if isReadOnly(err) {
 				c.retire()

@@ -40,8 +40,7 @@ func (v *throttledLog) report(level slog.Level, message string, n int, id string
 	if err != nil {
 		attrs = append(attrs, slog.Any("error", err))
 	}
-	var p *settle.PanicError
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*settle.PanicError](err); ok {
 		attrs = append(attrs, slog.String("stack", string(p.Stack)))
 	}
 	v.logger.LogAttrs(context.Background(), level, "outbox: "+message, append(attrs, more...)...)
@@ -61,8 +60,7 @@ var variableText = regexp.MustCompile(`"[^"]*"|'[^']*'|[0-9a-f]{16,}|\d+`)
 
 // reasonOf returns a key that is equal for errors with the same cause.
 func reasonOf(err error) string {
-	var r *settle.RefusedError
-	if errors.As(err, &r) {
+	if r, ok := errors.AsType[*settle.RefusedError](err); ok {
 		return r.Reason
 	}
 	if err == nil {

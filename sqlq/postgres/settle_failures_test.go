@@ -101,8 +101,7 @@ func TestHandleTx_DeferredForeignKeyRejectsAck(t *testing.T) {
 			refused := make(chan *settle.RefusedError, 100)
 			stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 				rt.Observer = observerFunc(func(s settle.Settled) {
-					var r *settle.RefusedError
-					if errors.As(s.Err, &r) {
+					if r, ok := errors.AsType[*settle.RefusedError](s.Err); ok {
 						refused <- r
 					}
 				})

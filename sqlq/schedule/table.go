@@ -87,8 +87,7 @@ func (r *runner) checkAtStart(ctx context.Context) error {
 	text, args := r.update(change{to: time.Unix(0, 0)}) // matches no row
 	_, err = r.table.Write(ctx, text, args)
 	err = r.table.Explain("checking the table", err)
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if _, ok := errors.AsType[*settle.ConfigError](err); ok {
 		return err
 	}
 	return nil

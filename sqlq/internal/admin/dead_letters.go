@@ -386,8 +386,7 @@ func (at *deadStore) origin(scan *schema.Scanner) string {
 }
 
 func (at *deadStore) failed(doing string, err error) error {
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if _, ok := errors.AsType[*settle.ConfigError](err); ok {
 		return err
 	}
 	return at.q.db.Dialect.Explain(at.Name(), fmt.Errorf("%s: %w", doing, err))

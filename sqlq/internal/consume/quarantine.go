@@ -292,8 +292,7 @@ func (o *quarantines) queue(l schema.QueueKey) *quarantine {
 
 // refusal returns the error for a statement that the database rejected for one row.
 func (s *core) refusal(why error) *settle.RefusedError {
-	var known *settle.RefusedError
-	if errors.As(why, &known) {
+	if known, ok := errors.AsType[*settle.RefusedError](why); ok {
 		again := *known
 		return &again
 	}

@@ -148,8 +148,7 @@ func (db *Database) withSavepoint(ctx context.Context, tx driver.Execer, steps [
 	if err == nil {
 		return nil
 	}
-	var at *driver.StepError
-	if errors.As(err, &at) {
+	if at, ok := errors.AsType[*driver.StepError](err); ok {
 		err = &driver.StepError{Index: min(max(at.Index-1, 0), len(steps)-1), Err: at.Err}
 	}
 	return db.undo(ctx, tx, err)

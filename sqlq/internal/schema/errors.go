@@ -13,8 +13,7 @@ func ConfigError(source, setting, reason, fix string) *settle.ConfigError {
 }
 
 func ConfigErrorFrom(source, setting, reason, fix string, err error) error {
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
+	if _, ok := errors.AsType[*settle.ConfigError](err); ok {
 		return err
 	}
 	c := ConfigError(source, setting, reason, fix)
