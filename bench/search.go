@@ -44,7 +44,7 @@ func (d database) measureSearch(ctx context.Context, w *sheet, scale int) error 
 	n := searchedJobs / scale
 	order := firstOrder + n*2/3
 	search := func(name string, flags ...string) bulkTask {
-		run := s.run(append([]string{"-json", "jobs", "list", "-timeout", "10m"}, flags...)...) // release 23184211 stops after 5 s
+		run := s.run(append([]string{"-json", "jobs", "list"}, flags...)...)
 		return bulkTask{name, 1, func() (int, error) {
 			out, err := run(ctx)
 			return strings.Count(out, "\n"), err

@@ -48,7 +48,7 @@ var (
 // Do returns the form value of the button.
 func (b *button) Do() string {
 	if b.kind == action.Redrive {
-		return "send back" // the value that replicas of release 23184211 send and accept
+		return "send back" // the value that replicas of release 4aa82902 send and accept
 	}
 	return string(b.kind)
 }

@@ -1,9 +1,7 @@
 package settleui
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"net/url"
 	"strings"
 
@@ -107,23 +105,7 @@ func (a *address) parameters() []parameter {
 	}
 }
 
-// scheduleGuard is the first value of the parameter cause in an address that filters by schedule. A replica of
-// an earlier release would ignore that filter and select all jobs, but it rejects this cause.
-const scheduleGuard = "this-filter-needs-a-newer-release"
-
-// Guard returns scheduleGuard if the address needs it.
-func (a address) Guard() string {
-	if a.Schedule+a.Stored == "" {
-		return ""
-	}
-	return scheduleGuard
-}
-
 func readAddress(q url.Values) address {
-	if q.Get("cause") == scheduleGuard {
-		q = maps.Clone(q)
-		q["cause"] = q["cause"][1:]
-	}
 	a := address{Picks: q["pick"]}
 	for _, p := range a.parameters() {
 		if p.value != nil {
@@ -139,9 +121,6 @@ func readAddress(q url.Values) address {
 		a.Final = ""
 	}
 	a.Due = a.Due && a.State == string(sqlq.JobRetrying)
-	if q.Has("reason") && a.isDead() { // the links of release 23184211 name a cause by its text
-		a.Cause = cmp.Or(a.Cause, reason.RowID(q.Get("reason")))
-	}
 	return a
 }
 
@@ -161,16 +140,13 @@ func (a address) checkFilters() error {
 
 func (a address) String() string {
 	q := url.Values{"pick": a.Picks}
-	if guard := a.Guard(); guard != "" {
-		q.Set("cause", guard)
-	}
 	for _, p := range a.parameters() {
 		value := ""
 		if p.value != nil {
 			value = *p.value
 		}
 		if value != "" || p.given != nil && *p.given {
-			q.Add(p.name, value)
+			q.Set(p.name, value)
 		}
 	}
 	return "?" + q.Encode()

@@ -42,6 +42,6 @@ func TestRedrive_ReportsTheExpiredMessagesThatItLeaves(t *testing.T) {
 		assert.Contains(t, view, "2 expired messages left in the queue")
 		_, view = s.get(dead("result", "elsewhere.send back.1.0.false.3"))
 		assert.Contains(t, view, "3 expired messages left in the queue", "another replica shows the count")
-		assert.Contains(t, s.finish(dead("reason", "expired"), "send back"), "2 dead letters redriven")
+		assert.Contains(t, s.finish(deadOf("expired"), "send back"), "2 dead letters redriven")
 	})
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ops/reason"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 )
@@ -48,9 +49,9 @@ func TestRedrive_ByCauseByIDOrAll(t *testing.T) {
 			}
 			return ids
 		}
-		assert.Contains(t, s.finish(dead("reason", "no stock"), "send back"), "1 dead letter redriven")
+		assert.Contains(t, s.finish(deadOf("no stock"), "send back"), "1 dead letter redriven")
 		assert.Equal(t, []string{"m0", "m1", "m3", "m4"}, left(), "a cause must match in full, not as a substring")
-		assert.Contains(t, s.finish(dead("reason", "order …: no stock"), "send back"), "2 dead letters redriven")
+		assert.Contains(t, s.finish(deadOf("order …: no stock"), "send back"), "2 dead letters redriven")
 		assert.Equal(t, []string{"m3", "m4"}, left())
 
 		assert.Contains(t, s.finish(dead("letter", "4"), "send back"), "1 dead letter redriven")
@@ -67,7 +68,7 @@ func TestRedrive_ByCauseByIDOrAll(t *testing.T) {
 func TestDelete_ByCause(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		s := serve(t, settleui.Options{}, "a", "a", "b")
-		assert.Contains(t, s.finish(dead("reason", "a"), "delete"), "2 dead letters deleted")
+		assert.Contains(t, s.finish(deadOf("a"), "delete"), "2 dead letters deleted")
 		assert.Equal(t, 1, s.Queue("orders.dead").Len())
 		assert.Zero(t, s.Queue("orders").Len())
 	})
@@ -148,7 +149,7 @@ func TestDeadLetters_MarkupIsEscaped(t *testing.T) {
 			ID: markup, Key: markup, Body: []byte(markup),
 			Headers: settle.Headers{markup: markup, settle.HeaderDeadCause: markup, settle.HeaderDeadSource: markup},
 		}))
-		for _, query := range []string{dead(), dead("letter", "2"), dead("reason", markup)} {
+		for _, query := range []string{dead(), dead("letter", "2"), deadOf(markup)} {
 			code, view := s.get(query)
 			assert.Equal(t, http.StatusOK, code)
 			assert.Contains(t, view, "&lt;script&gt;alert(1)")
@@ -173,8 +174,8 @@ func TestDeadLetters_ArePaginated(t *testing.T) {
 		}
 		olderLink := regexp.MustCompile(`<a href="([^"]*)">Older`)
 		for query, want := range map[string][]string{
-			dead():                {"500 dead letters of 1,203", "500 dead letters of 1,203", "203 dead letters of 1,203"},
-			dead("reason", "odd"): {"500 dead letters. ", "101 dead letters. "},
+			dead():        {"500 dead letters of 1,203", "500 dead letters of 1,203", "203 dead letters of 1,203"},
+			deadOf("odd"): {"500 dead letters. ", "101 dead letters. "},
 		} {
 			for i, text := range want {
 				_, view := s.get(query)
@@ -188,7 +189,7 @@ func TestDeadLetters_ArePaginated(t *testing.T) {
 				query = html.UnescapeString(next[1])
 			}
 		}
-		assert.Contains(t, s.finish(dead("reason", "odd"), "delete"), "601 dead letters deleted")
+		assert.Contains(t, s.finish(deadOf("odd"), "delete"), "601 dead letters deleted")
 	})
 }
 
@@ -213,9 +214,12 @@ func TestDeadLetters_PagesTimeOutIfBrokerHangs(t *testing.T) {
 		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 		rt.Handle(unresponsiveSource{broker.Queue("orders")}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{DeadLetter: "orders.dead"})
 		s := &service{t: t, page: settleui.New(rt, settleui.Options{})}
-		for _, query := range []string{dead(), dead("reason", "a"), dead("letter", "1")} {
+		for _, query := range []string{dead(), deadOf("a"), dead("letter", "1")} {
 			code, _ := s.get(query)
 			assert.Equal(t, http.StatusBadGateway, code, query)
 		}
 	})
 }
+
+// deadOf returns the address of the dead letters in the row of By cause that has this text.
+func deadOf(text string) string { return dead("cause", reason.RowID(text)) }

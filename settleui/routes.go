@@ -37,6 +37,11 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request) {
 	header.Set("X-Content-Type-Options", "nosniff")
 	header.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers would hide the origin of a POST
 	header.Set("Cache-Control", "no-store")
+	// Old bookmarks name a cause by its text. Ignoring that filter would select every dead letter.
+	if r.URL.Query().Has("reason") {
+		h.refuse(w, r, http.StatusBadRequest, "This link is outdated, so nothing was changed. Open the queue again, and choose a row of By cause.")
+		return
+	}
 	at := readAddress(r.URL.Query())
 	if err := h.sees.check(at); err != nil {
 		h.fail(w, r, err)

@@ -69,7 +69,7 @@ func TestDeadLetters_ListAsksOnlyForPreviews(t *testing.T) {
 		require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{Body: []byte(strings.Repeat("é", 1<<20))}))
 		s := idle(t, previewOnlySource{broker.Queue("orders"), t}, "orders.dead", settleui.Options{})
 		s.awaitText(dead(), "ééé…")
-		assert.Contains(t, s.finish(dead("reason", ""), "delete"), "1 dead letter deleted")
+		assert.Contains(t, s.finish(deadOf(""), "delete"), "1 dead letter deleted")
 	})
 }
 

@@ -131,7 +131,7 @@ func (h *handler) runSchedule(w http.ResponseWriter, r *http.Request) {
 	}
 	name := r.PostFormValue("entry")
 	run := func(s *schedule.Scheduler) error {
-		if !r.PostForm.Has("last-run") { // a script, or a page of release 23184211
+		if !r.PostForm.Has("last-run") { // a script sends none
 			return s.RunNow(ctx, name)
 		}
 		return s.RunOnce(ctx, name, last)

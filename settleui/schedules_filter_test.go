@@ -20,8 +20,7 @@ import (
 
 var anyAddress = regexp.MustCompile(`(?:href|action)="\?([^"]*)"`)
 
-// Earlier releases ignore unknown parameters, but reject a request whose first cause is no ID.
-func TestScheduleFilter_IsRejectedByEarlierReleases(t *testing.T) {
+func TestScheduleFilter_IsKeptByLinksAndForms(t *testing.T) {
 	for parameter, header := range map[string]string{"schedule": headers.Entry, "stored-schedule": headers.StoredSchedule} {
 		t.Run(parameter, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, d *database) {
@@ -41,13 +40,13 @@ func TestScheduleFilter_IsRejectedByEarlierReleases(t *testing.T) {
 						require.NoError(t, err)
 						if query.Has(parameter) {
 							kept++
-							assert.True(t, query.Get("cause") != "" && !reason.IsID(query.Get("cause")), found[1])
+							assert.Equal(t, name, query.Get(parameter), found[1])
 						}
 					}
 					assert.NotZero(t, kept, page.address)
 				}
 				for _, page := range []view{list, search} {
-					assert.Contains(t, page.html, `<input type="hidden" name="cause" value="this-filter`)
+					assert.Contains(t, page.html, `<input name="`+parameter+`" value="`+html.EscapeString(name))
 				}
 				confirmation.confirm()
 				assert.Equal(t, []string{"3"}, v.open(d.at("state", "ready")).ids())
@@ -66,7 +65,7 @@ func TestScheduleFilter_CombinesWithACause(t *testing.T) {
 		_, cause := reason.Group("rejected: full")
 		list := v.open(d.at("state", "dead", "stored-schedule", "a", "cause", cause)).follow("List")
 		assert.Equal(t, []string{"1"}, list.ids())
-		assert.Equal(t, 2, strings.Count(list.address, "cause="))
+		assert.Equal(t, 1, strings.Count(list.address, "cause="))
 	})
 }
 

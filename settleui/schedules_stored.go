@@ -290,7 +290,7 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 		h.fail(w, r, err)
 		return
 	}
-	if do == "run" && r.PostForm.Has("last-run") { // a script, or a page of an earlier release, has none
+	if do == "run" && r.PostForm.Has("last-run") { // a script sends none
 		change.apply = func(s *schedule.Store, ctx context.Context, name string) error { return s.RunOnce(ctx, name, last) }
 	}
 	if t != "" {

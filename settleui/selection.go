@@ -1,7 +1,6 @@
 package settleui
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -162,7 +161,7 @@ func boundFields(s action.Selection, b action.Bounds, t ticket) []figure {
 	return fields
 }
 
-// untilField returns the name of the field for Bounds.Until. Replicas of release 23184211 read the same names.
+// untilField returns the name of the field for Bounds.Until. Replicas of release 4aa82902 read the same names.
 func untilField(s action.Selection) string {
 	if s.DeadLetters != nil {
 		return "before"
@@ -201,7 +200,7 @@ func checkLetterAddress(query url.Values) error {
 		{"argument", at.Argument},
 		{"schedule", at.Schedule},
 		{"stored-schedule", at.Stored},
-		{"cause", cmp.Or(at.Cause, at.Guard())},
+		{"cause", at.Cause},
 	} {
 		if query.Has(f.Name) && f.Text == "" {
 			return fmt.Errorf("nothing was changed: %q is empty in the address; give it a value or remove it", f.Name)

@@ -41,12 +41,22 @@ func TestConfirmation_RejectsTooManyTickedLetters(t *testing.T) {
 	})
 }
 
-func TestConfirmation_ShowsOnlyFiltersThatApply(t *testing.T) {
-	inBubble(t, func(t *testing.T, d *database) {
-		d.publish(1, settle.Message{})
-		page := d.standalone(settleui.Options{}).open(d.at("state", "ready", "reason", "timeout", "ask", "cancel"))
-		assert.Contains(t, page.text(), "Cancel 1 ready job")
-		assert.NotContains(t, page.text(), "Cause: timeout")
+// An outdated filter must never be ignored, because the action would then apply to more than the user saw.
+func TestOutdatedAddress_ChangesNothing(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		d, v := withDeadLetters(t, 2)
+		for _, address := range []string{
+			d.at("reason", "timeout"),
+			d.at("state", "dead", "reason", ""),
+			d.at("state", "dead", "schedule", "a", "cause", "this-filter-needs-a-newer-release"),
+			d.at("state", "dead", "stored-schedule", "a", "cause", "this-filter-needs-a-newer-release") + "&cause=0123456789",
+		} {
+			for _, page := range []view{v.open(address), v.open(address + "&ask=delete"), v.post(address, "do", "delete")} {
+				assert.Equal(t, http.StatusBadRequest, page.code, address)
+			}
+		}
+		assert.Equal(t, http.StatusBadRequest, v.post(d.at("state", "dead"), "do", "delete filtered").code)
+		assert.Len(t, v.open(d.at("state", "dead")).ids(), 2)
 	})
 }
 

@@ -243,7 +243,7 @@ func TestMaySee_RejectsRequestsThatWouldRevealAField(t *testing.T) {
 			settleui.FieldArguments: append(byArgument, byKey...),
 			settleui.FieldKeys:      append(byKey, limitsOfEmails+"&by=key&key=a"),
 			settleui.FieldHeaders:   {limitsOfEmails + "&by=header:tenant&key=a"},
-			settleui.FieldErrors:    append(byCause, d.at("reason", "a"), d.at("reason", "a", "ask", "delete")),
+			settleui.FieldErrors:    append(byCause, d.at("cause", cause, "ask", "delete")),
 		}
 		for field := range markers {
 			v := without(field)

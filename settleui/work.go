@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -41,7 +40,7 @@ type work struct {
 
 // startWork applies an action to the jobs or dead letters that the address and the form select.
 func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at address, do string) {
-	b, err := q.action(at, strings.TrimSuffix(do, " filtered")) // the forms of release 23184211 may add that
+	b, err := q.action(at, do)
 	var s submission
 	if err == nil {
 		s, err = h.readSubmission(r, q, at, b)

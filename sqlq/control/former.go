@@ -77,7 +77,7 @@ func (c *Control) effective(ctx context.Context, snap snapshot, id string, assum
 // copyFormer is the edit that copies the former rows in snap to q.
 func (c *Control) copyFormer(snap snapshot, q *queueState) (err error) {
 	if len(q.Former) > 0 {
-		q.Resumed, err = c.inherit(snap, q) // a running process of 23184211 ignores the copied pause too
+		_, err = c.inherit(snap, q)
 		q.Former = nil
 	}
 	return err
