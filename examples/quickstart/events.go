@@ -8,7 +8,6 @@ import (
 	"os"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/records"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -56,26 +55,30 @@ func enqueue(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue, events []e
 }
 
 // read returns the events of a file, or the sample. A malformed file yields no events.
-func read(path, formatName string) ([]event, error) {
-	format, err := records.ParseFormat(formatName)
-	if err != nil {
-		return nil, err
+func read(path, format string) ([]event, error) {
+	split := formats[format]
+	if split == nil {
+		return nil, fmt.Errorf("unknown -format %q; use auto, jsonl or json (json also reads an array)", format)
 	}
 	if path == "" {
 		return sample(), nil
 	}
-	f, err := os.Open(path)
+	data, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
+	lines, err := decodeLines(data)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	bodies, err := split(lines)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
 	var all []event
 	seen := make(map[string]int)
-	for record, err := range records.Read(f, records.Options{Format: format, RequireJSON: true}) {
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", path, err)
-		}
-		all = append(all, event{id: identity(record.Body, seen), body: record.Body})
+	for _, body := range bodies {
+		all = append(all, event{id: identity(body, seen), body: body})
 	}
 	if len(all) == 0 {
 		return nil, fmt.Errorf("%s has no events", path)
