@@ -81,7 +81,7 @@ type Broker struct {
 	producer, solo producer
 	responses      responseLog
 	removals       sync.Map    // *removals by dead-letter topic
-	created        sync.Map    // the keys are the topics that CreateTopics has created, until a session opens on them
+	created        sync.Map    // the keys are the topics that CreateTopics has created, until a session has found them
 	established    sync.Map    // the keys are the groups that have had an assignment
 	lacksRange     atomic.Bool // the cluster has rejected its range assignor
 	enqueueWaits   backend.EnqueueWaits

@@ -39,6 +39,7 @@ func (c *consumer) createFallback(ctx context.Context) error {
 	if err := s.provideTopic(ctx, c.reg.Logger, use); err != nil {
 		return err
 	}
+	s.Broker.created.Delete(use.name) // if it is missing from now on, it was deleted
 	const risk = "a dead letter would erase earlier ones with its key"
 	compacted, err := s.Broker.isCompacted(ctx, s.Name(), use.name, risk)
 	if compacted {

@@ -25,4 +25,6 @@ func TestFallbackDeadLetter_IsCreatedAtFirstUse(t *testing.T) {
 	c.serve(s, settle.Options{}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errHandler) })
 	c.awaitCommitted(s, 0, n+1)
 	assert.Len(t, c.records(s.DeadLetterName()), n)
+	_, isNew := s.Broker.created.Load(s.DeadLetterName())
+	assert.False(t, isNew, "if the topic is missing later, the error must not blame a slow broker")
 }
