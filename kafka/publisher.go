@@ -31,7 +31,7 @@ import (
 //     as [HeaderID] and [settle.HeaderType].
 //   - Delay, Priority and Unique are rejected.
 type Publisher struct {
-	//lint:ignore U1000 package exacttype calls its unexported method
+	//lint:ignore U1000 package backend calls its unexported method
 	publisherMark
 
 	// Broker is required.

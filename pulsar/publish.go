@@ -37,7 +37,7 @@ import (
 //
 // Use [Publisher.Send] for the fields that only Pulsar has.
 type Publisher struct {
-	//lint:ignore U1000 package exacttype calls its unexported method
+	//lint:ignore U1000 package backend calls its unexported method
 	publisherMark
 
 	// Broker is required.

@@ -34,7 +34,7 @@ const keyHeader = "x-settle-key"
 //     or later treats 0 as 4, so use 5 or more for urgent messages and 1 to 3 for the least urgent.
 //   - Delay needs Publisher.Delay.
 type Publisher struct {
-	//lint:ignore U1000 package exacttype calls its unexported method
+	//lint:ignore U1000 package backend calls its unexported method
 	publisherMark
 
 	// Broker is required.

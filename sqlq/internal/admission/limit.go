@@ -73,7 +73,7 @@ type limit struct {
 
 type limitKey struct{}
 
-// BelongsToCall implements runctx.CallKey.
+// BelongsToCall implements hook.CallKey.
 func (limitKey) BelongsToCall() {}
 
 func limitOf(ctx context.Context) *limit {

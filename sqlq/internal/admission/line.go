@@ -58,7 +58,7 @@ type mark struct {
 
 type markKey struct{}
 
-// BelongsToCall implements runctx.CallKey, so that work which outlives a call waits for its own slot.
+// BelongsToCall implements hook.CallKey, so that work which outlives a call waits for its own slot.
 func (markKey) BelongsToCall() {}
 
 func markOf(ctx context.Context) mark {
