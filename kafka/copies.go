@@ -22,12 +22,11 @@ func (t *topicInfo) addressee(r *kgo.Record) (own, foreign bool) {
 	if len(r.Headers) == 0 {
 		return false, false
 	}
-	target := lastHeader(r, HeaderFor)
-	at := strings.LastIndexByte(target, '@')
-	if at < 0 || !t.holdsCopies && target[at+1:] != r.Topic {
+	group, topic, ok := strings.CutLast(lastHeader(r, HeaderFor), "@")
+	if !ok || !t.holdsCopies && topic != r.Topic {
 		return false, false
 	}
-	return target[:at] == t.group, target[:at] != t.group
+	return group == t.group, group != t.group
 }
 
 // progressOf returns the state in which a record starts. wanted is false for a transaction marker, and

@@ -94,9 +94,7 @@ func (b *Broker) dial(ctx context.Context, host string) (net.Conn, error) {
 	secure := tls.Client(conn, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		conn.Close()
-		var untrusted *tls.CertificateVerificationError
-		var unloaded *credentialsError
-		if errors.As(err, &untrusted) || errors.As(err, &unloaded) || ctx.Err() != nil {
+		if errors.As(err, new(*tls.CertificateVerificationError)) || errors.As(err, new(*credentialsError)) || ctx.Err() != nil {
 			return nil, fmt.Errorf("TLS handshake failed: %w", err)
 		}
 		return nil, fmt.Errorf("TLS handshake failed: %w; check that this is the TLS port (usually 6651), or use pulsar://", err)

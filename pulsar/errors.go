@@ -124,7 +124,6 @@ var blockedByQuota = diagnosis{kind: kindConfig, temporary: true, blocked: true,
 // that the failed operation needs.
 func classify(err error, permission string) diagnosis {
 	var denied *handshakeError
-	var unloaded *credentialsError
 	switch {
 	case err == nil:
 		return diagnosis{}
@@ -136,7 +135,7 @@ func classify(err error, permission string) diagnosis {
 		f := errorRules[0].result
 		f.code = wire.AuthenticationError
 		return f
-	case errors.As(err, &unloaded):
+	case errors.As(err, new(*credentialsError)):
 		return diagnosis{kind: kindConfig, code: wire.AuthenticationError, temporary: true, reason: "the credentials could not be loaded", fix: "check Config.TokenSource or Config.Authentication"}
 	case clientlib.IsInvalidMessage(err):
 		return diagnosis{kind: kindRejected, reason: "message size limit of the broker exceeded", fix: "publish smaller messages, or set Publisher.Chunks"}

@@ -250,8 +250,7 @@ func isTransient(err error) bool {
 	if err == nil {
 		return false
 	}
-	var config *settle.ConfigError
-	return !errors.As(err, &config) && classify(err, permProduce).kind == kindUnavailable
+	return !errors.As(err, new(*settle.ConfigError)) && classify(err, permProduce).kind == kindUnavailable
 }
 
 // checkSize returns an error for a message that must not be passed to the library.

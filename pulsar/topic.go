@@ -39,7 +39,7 @@ func fullName(topic string) (name, reason string) {
 			return "", "the tenant, namespace or name is empty"
 		}
 	}
-	if i := strings.LastIndex(rest, partitionMark); i >= 0 && partitionOf(rest) < 0 {
+	if strings.Contains(rest, partitionMark) && partitionOf(rest) < 0 {
 		return "", `"-partition-" is not followed by a partition number`
 	}
 	return persistent + rest, ""
@@ -49,11 +49,8 @@ const partitionMark = "-partition-"
 
 // partitionOf returns the partition number at the end of a name, or -1 if there is none.
 func partitionOf(topic string) int {
-	i := strings.LastIndex(topic, partitionMark)
-	if i < 0 {
-		return -1
-	}
-	n, err := strconv.ParseUint(topic[i+len(partitionMark):], 10, 31)
+	_, number, _ := strings.CutLast(topic, partitionMark) // empty without the mark
+	n, err := strconv.ParseUint(number, 10, 31)
 	if err != nil {
 		return -1
 	}

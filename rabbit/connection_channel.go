@@ -120,9 +120,8 @@ func (b *Broker) probeChannelLimit(limit *channelLimit) {
 	own := newLink(b, "asking")
 	defer own.close(ctx)
 	c, err := own.get(ctx)
-	var config *settle.ConfigError
 	switch {
-	case errors.As(err, &config): // says nothing about channels
+	case errors.As(err, new(*settle.ConfigError)): // says nothing about channels
 	case err != nil:
 		return
 	default:
@@ -139,8 +138,7 @@ func (b *Broker) probeChannelLimit(limit *channelLimit) {
 // channelError explains a failure to open a channel, and records a limit. open is the number of
 // other channels.
 func (c *conn) channelError(err error, open int) error {
-	var reply *amqp.Error
-	if !errors.As(err, &reply) || !reply.Server || reply.Code != amqp.NotAllowed {
+	if reply, ok := errors.AsType[*amqp.Error](err); !ok || !reply.Server || reply.Code != amqp.NotAllowed {
 		return fmt.Errorf("rabbit: cannot open a channel on %s: %w", c.addr, err)
 	}
 	why := &settle.ConfigError{

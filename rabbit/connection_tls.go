@@ -117,15 +117,13 @@ func isAlert(err error) bool {
 
 // tlsConfigError explains a TLS failure that a retry does not fix. It returns nil for other errors.
 func tlsConfigError(err error) *settle.ConfigError {
-	var unverified *tls.CertificateVerificationError
-	var record tls.RecordHeaderError
 	switch {
-	case errors.As(err, &unverified):
+	case errors.As(err, new(*tls.CertificateVerificationError)):
 		return &settle.ConfigError{
 			Setting: "TLS", Reason: "cannot verify the server certificate",
 			Fix: "check its validity and host name, and set the CA in Config.TLS or the URL parameter cacertfile",
 		}
-	case errors.As(err, &record):
+	case errors.As(err, new(tls.RecordHeaderError)):
 		return &settle.ConfigError{Setting: "URLs", Reason: "the port does not serve TLS", Fix: "use the server's TLS port (usually 5671), or amqp://"}
 	case isAlert(err) && !strings.HasSuffix(err.Error(), "internal error"):
 		return &settle.ConfigError{

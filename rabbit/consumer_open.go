@@ -202,8 +202,7 @@ func (o *opening) consume(ctx context.Context, c *consumer) error {
 		c.life.serverCancel = ch.NotifyCancel(make(chan string, 1))
 		return c.subscribe(ch)
 	})
-	var reply *amqp.Error
-	if errors.As(err, &reply) && strings.HasSuffix(reply.Reason, "in exclusive use") {
+	if reply, ok := errors.AsType[*amqp.Error](err); ok && strings.HasSuffix(reply.Reason, "in exclusive use") {
 		// Another consumer has exclusive use of the queue, which may end.
 		return fmt.Errorf("%s: %w", o.name(), err)
 	}

@@ -36,8 +36,7 @@ func (DelayedExchange) open(ctx context.Context, o *opening) error {
 	} else {
 		err = o.decl.hasExchange(ctx, o.name(), exchange.Name)
 	}
-	var config *settle.ConfigError
-	if errors.As(err, &config) && config.Setting == hook.SettingKind {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == hook.SettingKind {
 		return &settle.ConfigError{
 			Source: o.name(), Setting: "Delay",
 			Reason: "DelayedExchange needs the delayed-message plugin, which the server (" + o.decl.ch.server.String() + ") does not have",

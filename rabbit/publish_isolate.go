@@ -151,6 +151,5 @@ func (e unconfirmedError) Unwrap() error { return e.error }
 
 // inDoubt reports whether the channel closed before the message was confirmed.
 func (o *outgoing) inDoubt() bool {
-	var u unconfirmedError
-	return errors.As(o.err, &u)
+	return errors.As(o.err, new(unconfirmedError))
 }

@@ -151,8 +151,7 @@ func (t *Topology) checkExchange(ctx context.Context, d *declarer, source, setti
 
 // routeError explains that messages would be lost if err reports the missing target of a route.
 func routeError(source, setting string, err error) error {
-	var config *settle.ConfigError
-	if errors.As(err, &config) && isCode(err, amqp.NotFound) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && isCode(err, amqp.NotFound) {
 		return &settle.ConfigError{
 			Source: source, Setting: setting, Reason: config.Reason + ", so messages routed there would be dropped silently",
 			Fix: "add it to the Topology, or declare it first", Err: config.Err,

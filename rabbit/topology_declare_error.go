@@ -28,9 +28,8 @@ var (
 // `rabbit: queue "orders"`, and object is the declared object, such as `queue "orders.retry"`.
 func declareError(source, object string, err error) error {
 	var reply *amqp.Error
-	var config *settle.ConfigError
 	switch {
-	case err == nil || errors.As(err, &config):
+	case err == nil || errors.As(err, new(*settle.ConfigError)):
 		return err
 	case !errors.As(err, &reply) || !reply.Server || isTemporary(reply):
 		return fmt.Errorf("%s: %s: %w", source, object, err)

@@ -297,8 +297,7 @@ func (c *consumer) Settle(_ context.Context, batch []settle.Settlement) {
 // settleError returns the error of a settlement for which FailSettle returned err. It defers the
 // message if err asks for that.
 func (c *consumer) settleError(d *settle.Delivery, err error) error {
-	var r *settle.RefusedError
-	if !errors.As(err, &r) || !r.PutOff {
+	if r, ok := errors.AsType[*settle.RefusedError](err); !ok || !r.PutOff {
 		return err
 	}
 	if own, ok := d.Native.(*delivery); !ok || !c.takeBack(own, true) {

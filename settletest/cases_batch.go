@@ -94,8 +94,7 @@ func caseBatchLength(c *testCase) {
 
 func caseBatchPanic(c *testCase) {
 	c.checkBatchFailure(func(int) []settle.Outcome { panic(errFault) }, func(cause error) string {
-		var p *settle.PanicError
-		if !errors.As(cause, &p) || !errors.Is(cause, errFault) {
+		if !errors.As(cause, new(*settle.PanicError)) || !errors.Is(cause, errFault) {
 			return "is not a PanicError with the panic's value"
 		}
 		return ""

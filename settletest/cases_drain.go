@@ -210,8 +210,7 @@ func (c *testCase) expectDrainError(err error, stay int) {
 		}
 		return n
 	})
-	var drain *settle.DrainError
-	if !errors.As(err, &drain) || drain.Unfinished < stay || drain.Unfinished > late {
+	if drain, ok := errors.AsType[*settle.DrainError](err); !ok || drain.Unfinished < stay || drain.Unfinished > late {
 		c.fatal("Run returned %v, and should return a DrainError with %d unfinished. %s", err, stay, c.journal)
 	}
 }

@@ -94,8 +94,7 @@ func caseNoOutcome(c *testCase) {
 
 func casePanic(c *testCase, workers int) {
 	c.checkHandlerFailure(func(context.Context) settle.Outcome { panic(errFault) }, func(cause error) string {
-		var p *settle.PanicError
-		if !errors.As(cause, &p) || p.Goexit || !errors.Is(cause, errFault) {
+		if p, ok := errors.AsType[*settle.PanicError](cause); !ok || p.Goexit || !errors.Is(cause, errFault) {
 			return "is not a PanicError with the panic's value"
 		}
 		return ""
@@ -104,8 +103,7 @@ func casePanic(c *testCase, workers int) {
 
 func caseGoexit(c *testCase, workers int) {
 	c.checkHandlerFailure(func(context.Context) settle.Outcome { runtime.Goexit(); return settle.Ack() }, func(cause error) string {
-		var p *settle.PanicError
-		if !errors.As(cause, &p) || !p.Goexit {
+		if p, ok := errors.AsType[*settle.PanicError](cause); !ok || !p.Goexit {
 			return "is not a PanicError of Goexit"
 		}
 		return ""

@@ -139,8 +139,7 @@ func (c *testCase) expectRejectionNotices(name string) {
 	c.Helper()
 	id := c.journal.callsOf(name)[0].delivery.ID
 	for _, n := range c.journal.noticesOf(settle.NoticeRefused) {
-		var r *settle.RefusedError
-		if !errors.As(n.Err, &r) || r.Reason == "" {
+		if r, ok := errors.AsType[*settle.RefusedError](n.Err); !ok || r.Reason == "" {
 			c.fail("a NoticeRefused has the error %v, which is no RefusedError with a Reason", n.Err)
 		}
 		switch {
@@ -284,8 +283,7 @@ func caseSetUp(c *testCase) {
 	if !c.eventually(is(settle.StateRefused)) {
 		c.fatal("the server rejects the source's configuration, and its state is %v with the error %v", status.State, status.Err)
 	}
-	var config *settle.ConfigError
-	if !errors.As(status.Err, &config) || config.Fix == "" {
+	if config, ok := errors.AsType[*settle.ConfigError](status.Err); !ok || config.Fix == "" {
 		c.fail("the state is refused, and its error names no fix: %v", status.Err)
 	}
 	restore()

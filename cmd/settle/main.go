@@ -126,22 +126,20 @@ type partialError string
 func (e partialError) Error() string { return string(e) }
 
 func exitCode(ctx context.Context, err error) int {
-	var usage *usageError
 	var config *settle.ConfigError
-	var part partialError
 	switch {
 	case err == nil:
 		return exitOK
 	case ctx.Err() != nil:
 		return exitInterrupted
-	case errors.As(err, &usage), errors.Is(err, errors.ErrUnsupported), errors.As(err, &config) && !config.Transient:
+	case errors.As(err, new(*usageError)), errors.Is(err, errors.ErrUnsupported), errors.As(err, &config) && !config.Transient:
 		return exitUsage
 	case errors.Is(err, deadletter.ErrNotFound), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, control.ErrNoLimit), errors.Is(err, batch.ErrNotFound),
 		errors.Is(err, kafka.ErrRecordNotFound):
 		return exitNotFound
 	case errors.Is(err, errAttention):
 		return exitAttention
-	case errors.As(err, &part):
+	case errors.As(err, new(partialError)):
 		return exitPartial
 	}
 	return exitFailed

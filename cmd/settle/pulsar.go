@@ -75,9 +75,7 @@ func (p *pulsarServer) close() { _ = p.Close(context.Background()) }
 func (p *pulsarServer) placeOf(name string) (settle.Place, bool) {
 	place := settle.Place{Broker: kindPulsar, Queue: name, Subscription: p.subscription}
 	if strings.Count(name, "/")%2 == 1 {
-		last := strings.LastIndexByte(name, '/')
-		place.Queue = name[:last]
-		place.Subscription = name[last+1:]
+		place.Queue, place.Subscription, _ = strings.CutLast(name, "/")
 	}
 	return place, place.Subscription != ""
 }

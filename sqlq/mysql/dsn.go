@@ -68,12 +68,10 @@ func checkStructure(dsn string) (params string, err error) {
 		return "", nil
 	}
 	const noSlash = "the DSN has no slash between the address and the database name"
-	slash := strings.LastIndexByte(dsn, '/')
-	if slash < 0 {
+	head, tail, ok := strings.CutLast(dsn, "/")
+	if !ok {
 		return "", dsnError(noSlash, fixForm)
 	}
-	head := dsn[:slash]
-	tail := dsn[slash+1:]
 	at := head[strings.LastIndexByte(head, '@')+1:]
 	switch explicit := strings.HasSuffix(at, ")"); {
 	case addressAfterAt.MatchString(tail), !explicit && strings.Contains(systemVariable.ReplaceAllString(tail, ""), "@"):

@@ -245,8 +245,7 @@ func isProxyError(number uint16) bool {
 // isHandshakeError reports whether the driver abandoned a connection because the TLS, authentication
 // or protocol settings of client and server do not match.
 func isHandshakeError(err error) bool {
-	var certificate *tls.CertificateVerificationError
-	return errors.As(err, &certificate) || slices.ContainsFunc([]error{
+	return errors.As(err, new(*tls.CertificateVerificationError)) || slices.ContainsFunc([]error{
 		mysqldriver.ErrNoTLS, mysqldriver.ErrCleartextPassword, mysqldriver.ErrNativePassword, mysqldriver.ErrOldPassword, mysqldriver.ErrUnknownPlugin, mysqldriver.ErrOldProtocol,
 	}, func(known error) bool { return errors.Is(err, known) })
 }

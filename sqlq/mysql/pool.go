@@ -329,8 +329,7 @@ func (c *conn) closeOnCancel(ctx context.Context, do func(context.Context) error
 		return err
 	}
 	c.bad.Store(true)
-	var at *driver.StepError
-	if errors.As(err, &at) && errorNumber(err) == 0 { // the driver knows only that the connection broke
+	if at, ok := errors.AsType[*driver.StepError](err); ok && errorNumber(err) == 0 { // the driver knows only that the connection broke
 		at.Err = ctx.Err()
 	}
 	return err

@@ -161,8 +161,7 @@ func (b *Box) lookUpDelivery(ctx context.Context, id string, d *settle.Delivery)
 	if err == nil {
 		err = b.checkReceiptPrivileges(ctx, m)
 	}
-	var config *settle.ConfigError
-	if errors.As(err, &config) && !config.Transient {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient {
 		return screenFail, err
 	}
 	if err != nil {

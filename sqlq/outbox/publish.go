@@ -188,8 +188,7 @@ func (s *session) callPublisher(ctx context.Context, to settle.Publisher, msgs [
 	err := publishGuarded(ctx, to, msgs)
 	errs := settle.PublishErrors(err, len(msgs))
 	kind := classify(err)
-	var each *settle.PublishError
-	known := errors.As(err, &each)
+	known := errors.As(err, new(*settle.PublishError))
 	if known && kind == dispatch.Panicked {
 		s.Box.log.report(slog.LevelError, "publisher panicked after the broker's confirm", len(msgs), "", err)
 	}

@@ -16,12 +16,10 @@ import (
 // classify classifies the publish error of one message.
 func classify(err error) dispatch.Kind {
 	var config *settle.ConfigError
-	var network *net.OpError
-	var p *settle.PanicError
 	switch {
 	case err == nil:
 		return dispatch.Accepted
-	case errors.As(err, &p):
+	case errors.As(err, new(*settle.PanicError)):
 		return dispatch.Panicked
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
 		if backend.IsMissing(err) {
@@ -37,7 +35,7 @@ func classify(err error) dispatch.Kind {
 		return dispatch.UnknownQueue
 	case settle.IsPermanent(err):
 		return dispatch.Invalid
-	case errors.Is(err, settle.ErrBlocked), errors.As(err, &network):
+	case errors.Is(err, settle.ErrBlocked), errors.As(err, new(*net.OpError)):
 		return dispatch.Unavailable
 	case errors.Is(err, context.DeadlineExceeded):
 		return dispatch.Timeout
@@ -73,6 +71,5 @@ func resultOf(r *record, err error) dispatch.Result {
 
 // isConfigError reports whether err is caused by a setting or a permission rather than by a message.
 func isConfigError(err error) bool {
-	var config *settle.ConfigError
-	return errors.As(err, &config)
+	return errors.As(err, new(*settle.ConfigError))
 }

@@ -242,8 +242,7 @@ func (b *Box) checkVisibility(ctx context.Context) (why, err error) {
 
 // asRecordsError makes an error about the Cause role name [Table].To, which has that role.
 func asRecordsError(err error) error {
-	var config *settle.ConfigError
-	if errors.As(err, &config) && config.Setting == schema.RoleCause.String() {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == schema.RoleCause.String() {
 		config.Setting = "To"
 	}
 	return err

@@ -170,11 +170,8 @@ func (p *entryState) stored(id string) *entryState {
 
 // splitID returns the name in the id of an entry's row, and the spelling of its When as it is stored.
 func splitID(id string) (name, spelling string) {
-	at := strings.LastIndex(id, separator)
-	if at < 0 {
-		return unescape(id), ""
-	}
-	return unescape(id[:at]), id[at+len(separator):]
+	name, spelling, _ = strings.CutLast(id, separator)
+	return unescape(name), spelling
 }
 
 // fill sets Next and Overdue from an entry's rows. Its When is nil if the instants are unknown.

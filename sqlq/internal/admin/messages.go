@@ -266,9 +266,8 @@ func (m *messages) key(id string) (any, error) {
 
 // failed adds the queue and operation to an error.
 func (m *messages) failed(what string, err error) error {
-	var config *settle.ConfigError
 	switch {
-	case err == nil || errors.As(err, &config):
+	case err == nil || errors.As(err, new(*settle.ConfigError)):
 		return err
 	case errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInFlight):
 		return fmt.Errorf("%s: %s: %w", m.q.name, what, err)

@@ -403,8 +403,7 @@ func (f *advisoryLock) settleTogether(ctx context.Context, pin *pinned, todo []*
 	}
 	unlocked := 0
 	err := f.commit(ctx, pin, todo, &unlocked)
-	var after *driver.AfterError
-	if err != nil && !errors.As(err, &after) {
+	if err != nil && !errors.As(err, new(*driver.AfterError)) {
 		return err
 	}
 	pin.kept = unlocked == len(todo)
@@ -483,9 +482,8 @@ func (f *advisoryLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 			err = errors.Join(err, broken)
 		}
 	}
-	var after *driver.AfterError
 	switch {
-	case err == nil, errors.As(err, &after):
+	case err == nil, errors.As(err, new(*driver.AfterError)):
 		s.conclude(ctx, one)
 		f.unlocked(pin, unlocked == 1, err)
 	case refused:

@@ -258,9 +258,8 @@ func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver
 		after = append(after, driver.Step{SQL: st.SQL, Args: st.Args(&vs), Rows: func(r driver.Rows) error { return driver.ScanOne(r, &unguarded) }})
 	}
 	err = tx.Commit(ctx, last, after)
-	var behind *driver.AfterError
 	switch {
-	case errors.As(err, &behind), err == nil && !isTrue(unguarded):
+	case errors.As(err, new(*driver.AfterError)), err == nil && !isTrue(unguarded):
 		conn.Kill() // the rows are claimed; closing the connection releases the rest
 	case err != nil:
 		return fmt.Errorf("commit: %w", err)

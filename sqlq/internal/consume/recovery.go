@@ -48,8 +48,7 @@ func (s *consumer) receiveError(ctx context.Context, doing string, began time.Ti
 // transientSetupError returns a hint for a setup error that may be transient, such as a connection
 // limit. It returns nil for other errors.
 func (s *core) transientSetupError(err error) error {
-	var config *settle.ConfigError
-	if errors.As(s.queue.DB.Dialect.Explain(s.source, err), &config) && config.Transient {
+	if config, ok := errors.AsType[*settle.ConfigError](s.queue.DB.Dialect.Explain(s.source, err)); ok && config.Transient {
 		return config
 	}
 	return nil

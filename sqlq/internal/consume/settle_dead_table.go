@@ -64,8 +64,7 @@ func (s *settler) readColumns(ctx context.Context, jobs []job) {
 			m.stmts.Store(made)
 		}
 	}
-	var config *settle.ConfigError
-	if errors.As(err, &config) && !config.Transient { // for example, the dead-letter table lacks a column
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient { // for example, the dead-letter table lacks a column
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: err})
 	}
 	m.last = time.Now()

@@ -120,8 +120,7 @@ func (e *UnsureError) Unwrap() error { return e.error }
 
 // IsUnsure reports whether err, or an error that it wraps, was marked by [Unsure].
 func IsUnsure(err error) bool {
-	var u *UnsureError
-	return errors.As(err, &u)
+	return errors.As(err, new(*UnsureError))
 }
 
 // CommitOr implements [Tx.CommitOr] using the other methods of tx.

@@ -116,8 +116,7 @@ func (m *tableMigration) inspect(ctx context.Context) error {
 		return err
 	}
 	err := m.read(ctx, func() error { return check(m.catalog) })
-	var config *settle.ConfigError
-	if errors.As(err, &config) && config.Err == nil {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Err == nil {
 		// The catalog can show half of a table that another process is creating.
 		return m.withLock(ctx, false, check)
 	}
