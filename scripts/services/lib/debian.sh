@@ -39,14 +39,16 @@ chroot_made() {
   host_tool debootstrap debootstrap
   say "creating a Debian $1 chroot in $root (about a minute)"
   rm -rf --one-file-system "$root.partial"
+  # The cache can be made again, so dpkg need not sync each file to disk. The dpkg that debootstrap runs reads this too.
+  mkdir -p "$root.partial/etc/dpkg/dpkg.cfg.d"
+  echo force-unsafe-io >"$root.partial/etc/dpkg/dpkg.cfg.d/settle"
   unshare -m --propagation private \
     debootstrap --variant=minbase --include=ca-certificates "$1" "$root.partial" "$(mirror)" >"$cache/$1.log" 2>&1 ||
     die "debootstrap of Debian $1 failed; see $cache/$1.log"
   printf '#!/bin/sh\nexit 101\n' >"$root.partial/usr/sbin/policy-rc.d" && chmod 755 "$root.partial/usr/sbin/policy-rc.d"
   printf '127.0.0.1 localhost\n' >"$root.partial/etc/hosts"
-  # The cache can be made again: syncing every file to disk would only be slow. A frozen mirror may be past its date.
-  echo force-unsafe-io >"$root.partial/etc/dpkg/dpkg.cfg.d/settle"
-  echo 'Acquire::Check-Valid-Until "false";' >"$root.partial/etc/apt/apt.conf.d/settle"
+  # A frozen mirror may be past its date. Nobody reads the translated descriptions of packages.
+  echo 'Acquire::Check-Valid-Until "false"; Acquire::Languages "none";' >"$root.partial/etc/apt/apt.conf.d/settle"
   chmod 755 "$root.partial" && mv "$root.partial" "$root"
 }
 
@@ -61,7 +63,13 @@ chroot_packages() {
   ((${#missing[@]})) || return 0
   say "installing in the Debian $suite chroot: ${missing[*]}"
   cp /etc/resolv.conf "$cache/$suite/etc/resolv.conf"
-  enter "$suite" sh -c 'dpkg --configure -a && apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@" && apt-get clean' sh "${missing[@]}" \
+  # The services of one chroot are installed in turn, and share one update of the package lists.
+  local updated=$cache/$suite/var/lib/apt/settle-updated
+  if [[ -z $(find "$updated" -mmin -10 2>/dev/null) ]]; then
+    enter "$suite" apt-get update >>"$cache/$suite.log" 2>&1 && touch "$updated" ||
+      die "apt-get update failed in the chroot of Debian $suite; see $cache/$suite.log"
+  fi
+  enter "$suite" sh -c 'dpkg --configure -a && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@" && apt-get clean' sh "${missing[@]}" \
     >>"$cache/$suite.log" 2>&1 || die "apt-get install ${missing[*]} failed in the chroot of Debian $suite; see $cache/$suite.log"
 }
 
