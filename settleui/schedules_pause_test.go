@@ -17,13 +17,13 @@ import (
 func TestSchedules_PauseAndResume(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
 		entry := startEntry("Zebra", d.emails)
-		entry.When = schedule.Every(time.Hour)
+		entry.When = schedule.Every(time.Minute)
 		_, own := d.runSchedules(d.emails, "emails.dead", entry, startEntry("other", d.emails))
 		schedulers := []*schedule.Scheduler{{DB: d.DB}} // as in settle ui
 		operator := d.standalone(settleui.Options{Schedulers: schedulers})
-		runsInAnHour := func() int {
+		runsInAMinute := func() int {
 			before := d.count(sqlq.JobCompleted)
-			time.Sleep(time.Hour)
+			time.Sleep(time.Minute)
 			synctest.Wait()
 			return d.count(sqlq.JobCompleted) - before
 		}
@@ -32,7 +32,7 @@ func TestSchedules_PauseAndResume(t *testing.T) {
 		assert.Equal(t, []string{"zebra", "other"}, page.scheduleNames(), "paused entries are listed first")
 		assert.Equal(t, []string{"Zebra"}, own.open(schedulesView).follow("Paused").scheduleNames())
 		assert.Contains(t, d.log.String(), `msg="schedule paused from web UI"`)
-		assert.Zero(t, runsInAnHour())
+		assert.Zero(t, runsInAMinute())
 
 		reader := d.standalone(settleui.Options{Schedulers: schedulers, ReadOnly: true})
 		row := reader.open(schedulesView).scheduleRow("zebra")
@@ -42,11 +42,11 @@ func TestSchedules_PauseAndResume(t *testing.T) {
 		require.Contains(t, row.text(), "Resume zebra")
 		row.visitor = reader
 		assert.Equal(t, http.StatusForbidden, row.submit().code)
-		assert.Zero(t, runsInAnHour())
+		assert.Zero(t, runsInAMinute())
 
 		row.visitor = operator
 		assert.NotContains(t, row.submit().text(), "Paused 1")
-		assert.Equal(t, 1, runsInAnHour())
+		assert.Equal(t, 1, runsInAMinute())
 
 		missing := operator.post(schedulesView, "do", "pause", "scheduler", "."+schedulers[0].Name(), "entry", "absent")
 		assert.Equal(t, http.StatusNotFound, missing.code)

@@ -22,7 +22,7 @@ func (d *database) storeOutcomes() *schedule.Store {
 	store := d.newStore()
 	for _, name := range []string{"dead", "healthy", "paused", "retrying"} {
 		s := schedule.Stored{
-			Name: name, When: schedule.Every(10 * time.Minute), Paused: name == "paused", Job: job.Define[string](name).Template("", job.Unique(name)),
+			Name: name, When: schedule.Every(3 * time.Minute), Paused: name == "paused", Job: job.Define[string](name).Template("", job.Unique(name)),
 		}
 		require.NoError(d.t, store.Put(d.t.Context(), s))
 	}
@@ -30,13 +30,13 @@ func (d *database) storeOutcomes() *schedule.Store {
 	return store
 }
 
-// serveOutcomes runs a store or a scheduler for half an hour, with jobs that end as their types say.
+// serveOutcomes runs a store or a scheduler for over nine minutes, with jobs that end as their types say.
 func (d *database) serveOutcomes(schedules settle.Service) {
 	rt := &settle.Runtime{Logger: d.log.logger()}
 	rt.Handle(d.emails, outcomeOfType, settle.Options{MaxAttempts: 5, DeadLetter: "emails.dead"})
 	rt.Add(schedules)
 	run(d.t, rt)
-	time.Sleep(31 * time.Minute)
+	time.Sleep(9*time.Minute + 30*time.Second)
 	synctest.Wait()
 }
 
@@ -107,7 +107,7 @@ func TestSchedules_ProblemLinksToTheBlockedAndDeadEntries(t *testing.T) {
 		scheduler := &schedule.Scheduler{DB: d.DB}
 		for _, name := range []string{"dead", "healthy", "retrying"} {
 			scheduler.Entries = append(scheduler.Entries, schedule.Entry{
-				Name: name, When: schedule.Every(10 * time.Minute), To: d.emails, Message: job.Define[string](name).Periodic(nil, job.Unique(name)),
+				Name: name, When: schedule.Every(3 * time.Minute), To: d.emails, Message: job.Define[string](name).Periodic(nil, job.Unique(name)),
 			})
 		}
 		require.NoError(t, scheduler.CreateTable(t.Context()))

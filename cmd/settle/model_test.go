@@ -37,6 +37,9 @@ func TestActions_ChangeExactlyTheChosenJobs(t *testing.T) {
 			s.createModelTables()
 			for seed := range *modelSeeds {
 				t.Run(strconv.Itoa(seed), func(t *testing.T) {
+					if seed >= 5 {
+						services.Extended(t)
+					}
 					own := *s
 					own.t = t
 					newWorld(&own, seed).check()

@@ -37,6 +37,9 @@ func TestStore_MatchesModel(t *testing.T) {
 		first, last := modelSeeds(t, kind)
 		for seed := first; seed <= last; seed++ {
 			t.Run(fmt.Sprint(seed), func(t *testing.T) {
+				if seed >= first+4 {
+					services.Extended(t)
+				}
 				sqltest.AllowFallbacks(t) // a crash can fail a whole batch
 				sqltest.OnFakeClock(t, kind, sqltest.NewDatabase(t, kind), func(t *testing.T, connect func() *sqltest.ClockLine) {
 					runStoreModel(t, kind, connect, seed)

@@ -27,11 +27,9 @@ import (
 )
 
 func TestShop_MovesToEachBrokerByThePagesSteps(t *testing.T) {
+	services.Extended(t) // each broker builds two programs
 	t.Parallel()
 	onEveryBroker(t, func(t *testing.T, broker string) {
-		if broker != "RabbitMQ" { // each broker builds two programs
-			services.Extended(t)
-		}
 		emails := newName(t, broker)
 		reports := newName(t, broker)
 		url := sqltest.NewDatabase(t, sqltest.Postgres)

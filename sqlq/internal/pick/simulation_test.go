@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 var seeds = flag.Uint64("seeds", 10, "the number of random scenarios")
@@ -126,6 +127,9 @@ func randomWorld(seed uint64) *world {
 func TestSimulation_KeepsThePromisesOfAFairQueue(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			if seed >= 3 {
+				services.Extended(t)
+			}
 			t.Parallel()
 			w := randomWorld(seed)
 			w.run(t)

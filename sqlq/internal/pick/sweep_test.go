@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // enqueueLate adds single jobs of new tenants, whose transactions each take the given time. The last
@@ -20,12 +22,17 @@ func (w *world) enqueueLate(late time.Duration) {
 func TestSweep_FindsLateCommitsBehindABacklog(t *testing.T) {
 	for _, late := range []time.Duration{500 * ms, 2500 * ms, 4 * time.Second, 5 * time.Second} {
 		for _, replicas := range []int{1, 3} {
-			w := newWorld(1, replicas, 100*ms)
-			w.length = 20 * time.Second
-			w.enqueue(200_000, simJob{tenant: "import"})
-			w.enqueueLate(late)
-			w.run(t)
-			assert.LessOrEqual(t, w.wait(1, isSmall), 2*time.Second, "%v late, %d replicas", late, replicas)
+			t.Run(fmt.Sprintf("%v late, %d replicas", late, replicas), func(t *testing.T) {
+				if late < 5*time.Second {
+					services.Extended(t)
+				}
+				w := newWorld(1, replicas, 100*ms)
+				w.length = 20 * time.Second
+				w.enqueue(200_000, simJob{tenant: "import"})
+				w.enqueueLate(late)
+				w.run(t)
+				assert.LessOrEqual(t, w.wait(1, isSmall), 2*time.Second)
+			})
 		}
 	}
 }
