@@ -3,6 +3,8 @@ package jsonvalue
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"reflect"
@@ -13,24 +15,7 @@ import (
 // letter, so it uses only the Go type and offsets. The errors of encoding/json and of UnmarshalJSON
 // methods quote the input.
 
-// decodeError has a text without any part of the body. It wraps the decoder's error.
-type decodeError struct {
-	text string
-	err  error
-}
-
-func (e *decodeError) Error() string { return e.text }
-
-func (e *decodeError) Unwrap() error { return e.err }
-
-// The search for the invalid value is limited, because it decodes each part again at each level. Beyond the
-// limits, the error names the enclosing value.
-const (
-	maxDepth = 16
-	maxParts = 10_000 // of one object or array
-)
-
-// describeDecoding returns the error to report if decoding data into a value of type t has failed with err.
+// describeDecoding returns the error to report if decoding data into the pointer type t has failed with err.
 func describeDecoding(data []byte, t reflect.Type, err error) error {
 	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok && !json.Valid(data) {
 		const badEscape = "invalid escape sequence" // only this error quotes more than one character
@@ -38,106 +23,44 @@ func describeDecoding(data []byte, t reflect.Type, err error) error {
 		if strings.HasPrefix(reason, badEscape) {
 			reason = badEscape
 		}
-		return &decodeError{fmt.Sprintf("invalid JSON at offset %d: %s", syntax.Offset, reason), err}
+		return &redactedError{fmt.Sprintf("invalid JSON at offset %d: %s", syntax.Offset, reason), err}
 	}
-	trimmed := bytes.TrimLeft(data, " \t\r\n")
-	at := bodyValue{text: trimmed, offset: int64(len(data) - len(trimmed)), into: t}
-	for range maxDepth {
-		inner, found := at.invalidPart()
-		if !found {
-			break
-		}
-		at = inner
-	}
+	at := locate(data, t, err)
 	where := ""
-	if at.path != "" {
-		where = fmt.Sprintf("field %q: ", strings.TrimPrefix(at.path, "."))
+	if path := pathOf(t, at.JSONPointer, true); path != "" {
+		where = fmt.Sprintf("field %q: ", strings.TrimPrefix(path, "."))
 	}
-	return &decodeError{fmt.Sprintf("%sthe JSON %s at offset %d is not a valid %v", where, kindOf(at.text[0]), at.offset, indirect(at.into)), err}
+	return &redactedError{fmt.Sprintf("%sthe JSON %s at offset %d is not a valid %v", where, kindOf(data[at.ByteOffset:]), at.ByteOffset, indirect(at.GoType)), err}
 }
 
-// bodyValue is a valid JSON value in a body, and the type that it is decoded into.
-type bodyValue struct {
-	text   []byte
-	offset int64
-	into   reflect.Type
-	path   string // such as ".items[].price"; it omits indexes and the keys of maps
-}
-
-// invalidPart returns the first member or element of v that cannot be decoded by itself.
-func (v bodyValue) invalidPart() (part bodyValue, found bool) {
-	t := indirect(v.into)
-	isObject := v.text[0] == '{' && (t.Kind() == reflect.Struct || t.Kind() == reflect.Map)
-	isArray := v.text[0] == '[' && (t.Kind() == reflect.Slice || t.Kind() == reflect.Array)
-	if !isObject && !isArray || HasDecoder(t) {
-		return part, false
-	}
-	dec := json.NewDecoder(bytes.NewReader(v.text))
-	_, err := dec.Token() // the opening bracket
-	for n := 0; n < maxParts && err == nil && dec.More(); n++ {
-		var key json.Token
-		if isObject {
-			key, _ = dec.Token() // Decode fails too
-		}
-		var text json.RawMessage
-		if err = dec.Decode(&text); err != nil {
-			break
-		}
-		var alone any = []json.RawMessage{text}
-		name, isMember := key.(string)
-		if isMember {
-			alone = map[string]json.RawMessage{name: text}
-		}
-		if decodes(alone, t) {
-			continue
-		}
-		part = bodyValue{text: text, offset: v.offset + dec.InputOffset() - int64(len(text)), path: v.path + "[]"}
-		if t.Kind() != reflect.Struct {
-			part.into = t.Elem()
-			return part, !decodes(text, part.into) // otherwise the key is at fault
-		}
-		name, part.into = fieldOf(t, name)
-		part.path = v.path + "." + name
-		return part, part.into != nil
-	}
-	return part, false
-}
-
-// decodes reports whether the JSON encoding of v can be decoded into a value of type t.
-func decodes(v any, t reflect.Type) bool {
-	text, err := json.Marshal(v)
-	return err == nil && json.Unmarshal(text, reflect.New(t).Interface()) == nil
-}
-
-// fieldOf returns the JSON name and the type of the field of t that key selects, or a nil type.
-func fieldOf(t reflect.Type, key string) (name string, field reflect.Type) {
-	for _, f := range reflect.VisibleFields(t) {
-		own, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		if own == "" {
-			own = f.Name
-		}
-		if f.IsExported() && (own == key || field == nil && strings.EqualFold(own, key)) {
-			name, field = own, f.Type
+// locate returns the position of the value that has failed with err, or else that of the whole body.
+//
+// The error of an UnmarshalJSON method has no position, so locate decodes the body again with the errors of
+// json/v2. That mode also rejects flaws of the Go type that encoding/json tolerates, such as a misspelled
+// tag. Its error therefore counts only if it is the same failure.
+func locate(data []byte, t reflect.Type, err error) *jsonv2.SemanticError {
+	again := jsonv2.Unmarshal(data, reflect.New(t).Interface(), json.DefaultOptionsV1(), json.ReportErrorsWithLegacySemantics(false))
+	if at, ok := errors.AsType[*jsonv2.SemanticError](again); ok && at.GoType != nil && at.ByteOffset < int64(len(data)) {
+		mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err)
+		if ok && mismatch.Type == at.GoType || HasDecoder(indirect(at.GoType)) {
+			return at
 		}
 	}
-	return name, field
+	return &jsonv2.SemanticError{GoType: t, ByteOffset: int64(len(data) - len(bytes.TrimLeft(data, " \t\r\n")))}
 }
 
-func indirect(t reflect.Type) reflect.Type {
-	for t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
-	return t
-}
-
-// kindOf names the kind of JSON value that starts with the given byte.
-func kindOf(first byte) string {
-	switch first {
+// kindOf names the kind of JSON value that text starts with.
+func kindOf(text []byte) string {
+	dec := jsontext.NewDecoder(bytes.NewReader(text), json.DefaultOptionsV1())
+	switch dec.PeekKind() {
 	case '{':
 		return "object"
 	case '[':
 		return "array"
 	case '"':
+		if dec.SkipValue() == nil && bytes.HasPrefix(bytes.TrimSpace(text[dec.InputOffset():]), []byte(":")) {
+			return "key"
+		}
 		return "string"
 	case 't', 'f':
 		return "boolean"

@@ -8,22 +8,11 @@ import (
 	"fmt"
 	"io"
 	"reflect"
-	"slices"
 	"strings"
 )
 
 // This file describes why a value cannot be encoded. The description reaches logs, so it uses only Go
 // types and fields. The errors of encoding/json quote map keys, and those of MarshalJSON methods quote values.
-
-// encodeError has a text without any part of the value. It wraps the encoder's error.
-type encodeError struct {
-	text string
-	err  error
-}
-
-func (e *encodeError) Error() string { return e.text }
-
-func (e *encodeError) Unwrap() error { return e.err }
 
 // describeEncoding returns the error to report if encoding a value has failed with err.
 func describeEncoding(value any, err error) error {
@@ -39,38 +28,14 @@ func describeEncoding(value any, err error) error {
 	} else if _, ok := errors.AsType[*json.UnsupportedValueError](err); ok {
 		reason = "has an unsupported value, such as NaN, an infinity, a cycle, or a map key that is not text or a number"
 	}
-	return &encodeError{fmt.Sprintf("%T%.*s %s", value, maxPath, failedPath(value), reason), err}
+	return &redactedError{fmt.Sprintf("%T%.*s %s", value, maxPath, failedPath(value), reason), err}
 }
 
 // failedPath encodes a value again, and returns the fields that lead to its failure, such as ".Lines[].Price".
-// The path ends at an interface value or at a type with its own encoder, whose JSON names may be data.
 func failedPath(value any) string {
 	encoder := jsontext.NewEncoder(io.Discard, json.DefaultOptionsV1())
 	if jsonv2.MarshalEncode(encoder, value) == nil {
 		return ""
 	}
-	var path strings.Builder
-	t := reflect.TypeOf(value)
-	for name := range encoder.StackPointer().Tokens() {
-		for range untracked { // a pointer type can be its own element
-			if t.Kind() == reflect.Pointer {
-				t = t.Elem()
-			}
-		}
-		s := shapeOf(site{t, true})
-		i := slices.IndexFunc(s.fields, func(f field) bool { return f.name == name && f.omitted == "" })
-		switch kind := t.Kind(); {
-		case s.encodes:
-			return path.String()
-		case kind == reflect.Map, kind == reflect.Slice, kind == reflect.Array:
-			path.WriteString("[]")
-			t = t.Elem()
-		case i >= 0:
-			path.WriteString("." + s.fields[i].goName)
-			t = s.fields[i].Type
-		default:
-			return path.String()
-		}
-	}
-	return path.String()
+	return pathOf(reflect.TypeOf(value), encoder.StackPointer(), false)
 }
