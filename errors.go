@@ -179,8 +179,7 @@ func Permanent(err error) error {
 
 // IsPermanent reports whether err, or an error it wraps, is marked by [Permanent].
 func IsPermanent(err error) bool {
-	var p *permanentError
-	return errors.As(err, &p)
+	return errors.As(err, new(*permanentError))
 }
 
 // RefusedError reports that the server rejected an operation on one message. Other messages and the
@@ -212,8 +211,7 @@ func IsRefused(err error) bool {
 	if err == nil {
 		return false
 	}
-	var r *RefusedError
-	return errors.As(err, &r)
+	return errors.As(err, new(*RefusedError))
 }
 
 // noDeadLetterError is the Err of ErrNoDeadLetter. It makes a copy of that error match too, such as one

@@ -35,7 +35,7 @@ type lostRuns struct {
 }
 
 // noteLostRun records that the verdict of d may never be applied. It ignores a message without an ID,
-// which cannot be told from another with the same body.
+// which cannot be distinguished from another with the same body.
 func (sub *Subscription) noteLostRun(d *Delivery) {
 	if d.state.stage.Load() != stageStarted || d.ID == "" || !d.StartsOnce() || record.HasLease(d.Native) {
 		return

@@ -337,11 +337,10 @@ func (e *execution) open(subs []*Subscription, errs []error) ([]*session, error)
 		})
 	}
 	opening.Wait()
-	var config *ConfigError
 	err := errors.Join(errs...)
-	if errors.As(err, &config) {
+	if errors.As(err, new(*ConfigError)) {
 		for i := range errs {
-			if errors.Is(errs[i], context.Canceled) && !errors.As(errs[i], &config) {
+			if errors.Is(errs[i], context.Canceled) && !errors.As(errs[i], new(*ConfigError)) {
 				errs[i] = nil // cancelled because another source failed
 			}
 		}
@@ -361,7 +360,7 @@ func (e *execution) open(subs []*Subscription, errs []error) ([]*session, error)
 		}
 	}
 	switch {
-	case errors.As(err, &config):
+	case errors.As(err, new(*ConfigError)):
 		return nil, err
 	case ctx.Err() != nil:
 		clear(errs)

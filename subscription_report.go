@@ -70,9 +70,8 @@ func (sub *Subscription) notify(n Notice, log bool) {
 		return
 	}
 	level, ok := noticeLevels[n.Kind]
-	var config *ConfigError
 	switch {
-	case errors.As(n.Err, &config) && n.Kind != NoticeWeakened:
+	case errors.As(n.Err, new(*ConfigError)) && n.Kind != NoticeWeakened:
 		level = slog.LevelError // an operator must act
 	case !ok:
 		level = slog.LevelWarn
@@ -240,6 +239,5 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 
 // isFault reports whether cause is a bug in the handler: a panic, or a missing or invalid outcome.
 func isFault(cause error) bool {
-	var p *PanicError
-	return errors.Is(cause, ErrNoOutcome) || errors.Is(cause, ErrNoEvent) || errors.As(cause, &p)
+	return errors.Is(cause, ErrNoOutcome) || errors.Is(cause, ErrNoEvent) || errors.As(cause, new(*PanicError))
 }
