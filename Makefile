@@ -102,6 +102,11 @@ TESTLIST = ./internal/cmd/testlist -vet=off
 RACE = yes
 test: RACE =
 
+# make test builds without cgo and without DWARF, and so do the programs that its tests build. With cgo, Pulsar's client
+# needs the C sources of zstd compiled, and the C linker for each binary. The other suites test that build.
+test: export CGO_ENABLED = 0
+test: export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -gcflags=all=-dwarf=false
+
 # Outside CI, these targets leave out the servers that the machine cannot provide, and name them at the end.
 SERVICES_SH = bash scripts/services.sh
 ifneq ($(CI),true)
