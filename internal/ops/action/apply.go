@@ -84,6 +84,7 @@ func (p *Plan) Apply(ctx context.Context, progress func(Result)) (Result, error)
 	}
 	if p.erase != nil {
 		step, err := p.applyErasure(ctx, report)
+		sum.Total = max(sum.Total, sum.Skipped+step.Handled()) // it also names the matches that were enqueued since
 		return sum.plus(step), err
 	}
 	s := p.selection

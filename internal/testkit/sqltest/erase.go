@@ -30,6 +30,8 @@ func Erase(t *testing.T, db *engine.Database, locks ...sqlq.Form) {
 		"literal":    eraseByLiteralValue,
 		"ambiguous":  eraseByAmbiguousID,
 		"followers":  eraseFollowers,
+		"endless":    eraseEndlessFollowers,
+		"confirmed":  eraseConfirmedJobs,
 		"missed":     eraseFollowerOfMissedJob,
 		"many":       eraseMany,
 		"locks": func(t *testing.T, db *engine.Database, table sqlq.Table) {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -43,6 +44,37 @@ func eraseFollowers(t *testing.T, db *engine.Database, table sqlq.Table) {
 		return err
 	}))
 	assert.Equal(t, [2]int{0, 3}, [2]int{rowsIn(t, db, table.Name+" WHERE msg_key = 'ann'"), rowsIn(t, db, table.Name)})
+}
+
+// eraseEndlessFollowers enqueues another matching job before each DELETE.
+func eraseEndlessFollowers(t *testing.T, db *engine.Database, table sqlq.Table) {
+	q := Create(t, db, table)
+	ann := sqlq.JobFilter{Key: "ann"}
+	enqueue(t, q, settle.Message{Key: "ann"})
+	require.NoError(t, db.Commit(t.Context(), func(tx engine.Execer) error {
+		follow := func() { assert.NoError(t, q.PublishIn(t.Context(), tx, settle.Message{Key: "ann"})) }
+		r, err := q.DeleteJobsIn(t.Context(), &beforeDelete{tx, follow}, ann)
+		assert.ErrorIs(t, err, sqlq.ErrInFlight)
+		assert.ErrorContains(t, err, "still being enqueued")
+		assert.Equal(t, [3]int{5, 4, 1}, [3]int{r.Total, r.Done, r.Skipped})
+		return nil
+	}))
+	r, err := q.DeleteJobs(t.Context(), ann)
+	require.NoError(t, err)
+	assert.Equal(t, sqlq.JobResult{Total: 1, Done: 1}, r)
+}
+
+// eraseConfirmedJobs enqueues a matching job while the user of the command is asked for confirmation.
+func eraseConfirmedJobs(t *testing.T, db *engine.Database, table sqlq.Table) {
+	q := Create(t, db, table)
+	enqueue(t, q, settle.Message{Key: "ann"})
+	plan, err := action.Selection{Queue: q, Key: "ann"}.Plan(t.Context(), action.Change{Kind: action.Erase}, nil)
+	require.NoError(t, err)
+	enqueue(t, q, settle.Message{Key: "ann"}, settle.Message{Key: "bob"})
+	r, err := plan.Apply(t.Context(), nil)
+	require.NoError(t, err)
+	assert.Equal(t, [2]int{1, 1}, [2]int{r.Done, r.Skipped})
+	assert.Equal(t, 2, rowsIn(t, db, table.Name), "nobody has confirmed the later job")
 }
 
 // beforeStatement is a transaction that passes the text of each query and batch step to a function first.

@@ -48,6 +48,9 @@ func (t TableJobs) PlanErasure(ctx context.Context, f sqlq.JobFilter, table *act
 	plan.Skipped = s.skipped
 	plan.Apply = func(ctx context.Context, progress func(sqlq.JobResult)) (sqlq.JobResult, error) {
 		sum, err := s.erase(ctx, progress)
+		if err == nil && len(plan.Running) == 0 {
+			sum, err = s.eraseFollowers(ctx, sum, 0)
+		}
 		if err != nil {
 			return sum, err
 		}

@@ -47,6 +47,8 @@ type selection struct {
 
 	// end is the highest row id before the latest walk of the job table. If after is set, a walk begins above it.
 	end, after string
+	// hasFollowers reports that the filter also covers jobs that are enqueued during the deletion.
+	hasFollowers bool
 }
 
 // selectedRows is the rows that one search of a selection has found.
@@ -64,7 +66,7 @@ func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sqlq.JobResult, err
 	}
 	sum, err := s.erase(ctx, nil)
 	if err == nil {
-		sum, err = s.eraseFollowers(ctx, sum)
+		sum, err = s.eraseFollowers(ctx, sum, followerRounds)
 	}
 	if err != nil {
 		return sum, err
@@ -309,6 +311,9 @@ func (s *selection) erase(ctx context.Context, progress func(sqlq.JobResult)) (s
 func (q *Queue) remains(r sqlq.JobResult) (err error) {
 	if i := slices.IndexFunc(r.Errors, func(e sqlq.JobError) bool { return !e.Skipped }); i >= 0 {
 		return fmt.Errorf("%s: %d of %d jobs could not be deleted; job %s: %w", q.name, r.Failed, r.Total, r.Errors[i].ID, r.Errors[i].Err)
+	}
+	if len(r.Errors) > 0 && errors.Is(r.Errors[0].Err, errFollower) {
+		return fmt.Errorf("%s: matching jobs are still being enqueued, and %d were not deleted; stop what enqueues them or set JobFilter.AsOf, and repeat the call: %w", q.name, r.Skipped, sqlq.ErrInFlight)
 	}
 	if r.Skipped > 0 {
 		return fmt.Errorf("%s: %d of %d jobs are running and were not deleted; cancel them or let them end, and repeat the call: %w", q.name, r.Skipped, r.Total, sqlq.ErrInFlight)
