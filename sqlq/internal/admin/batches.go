@@ -106,6 +106,14 @@ func (at *deadStore) anyMember(ctx context.Context, column string, todo []*deadR
 	return found, err
 }
 
+// confirmNoBatchTable is [ConfirmAbsent] for a table of batches.
+func (e *erasure) confirmNoBatchTable(ctx context.Context, ex driver.Execer, name string) error {
+	if err := ConfirmAbsent(ctx, e.q.db, ex, schema.QuotedName(e.q.db.Dialect, e.home.Place(), name)); err != nil {
+		return fmt.Errorf("some jobs belong to batches, so this account needs SELECT on %s: %w", name, err)
+	}
+	return nil
+}
+
 // keepCounts stores the outcomes of locked members that are about to be deleted. A waiting member counts as
 // cancelled.
 //
@@ -115,12 +123,15 @@ func (e *erasure) keepCounts(ctx context.Context, tx driver.Execer, members []an
 	if len(members) == 0 {
 		return nil
 	}
+	_, parts := schema.BatchTables(e.home.Name)
 	member, column, err := e.q.inUnfinishedBatch(ctx, tx, e.home, e.l)
-	if member == "" {
+	if err != nil {
 		return err
 	}
+	if member == "" {
+		return e.confirmNoBatchTable(ctx, tx, parts)
+	}
 	d := e.q.db.Dialect
-	_, parts := schema.BatchTables(e.home.Name)
 	parts = schema.QuotedName(d, e.home.Place(), parts)
 	literal := func(outcome sqlq.FinalState) string {
 		if outcome == schema.MemberPending {

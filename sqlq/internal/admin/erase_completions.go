@@ -5,9 +5,11 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -84,11 +86,34 @@ func (s *selection) selectCompletions(ctx context.Context) error {
 
 // batchTable returns the quoted name of the table of batches, or "" if the job table has none.
 func (e *erasure) batchTable(ctx context.Context) (string, error) {
-	if exists, _, err := e.q.inUnfinishedBatch(ctx, e.q.reader(), e.home, e.home); exists == "" {
-		return "", err
+	column := e.q.batchColumn(e.home)
+	if column == "" {
+		return "", nil
 	}
+	d := e.q.db.Dialect
 	name, _ := schema.BatchTables(e.home.Name)
-	return schema.QuotedName(e.q.db.Dialect, e.home.Place(), name), nil
+	ref := schema.QuotedName(d, e.home.Place(), name)
+	switch found, err := d.Found(ctx, e.q.reader(), e.home.Place(), name); {
+	case errors.As(err, new(*settle.ConfigError)): // no table can have that name
+		return "", nil
+	case err != nil:
+		return "", err
+	case len(found) > 0:
+		return ref, nil
+	}
+	// MySQL gives an account without a privilege the same answer whether or not the table exists. The members of
+	// batches in the job table then decide, so that a service without batches needs no privilege for them.
+	denied := e.confirmNoBatchTable(ctx, e.q.reader(), name)
+	if denied == nil {
+		return "", nil
+	}
+	var unreadable error
+	text := d.First(fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s IS NOT NULL", e.home.Ref(), column), 1)
+	err := e.query(ctx, text, schema.Args{}, func(driver.Rows) error {
+		unreadable = denied
+		return nil
+	})
+	return "", cmp.Or(err, unreadable)
 }
 
 // matchCompletions returns the queues of the matching jobs of one batch, by index. A job matches as it was
