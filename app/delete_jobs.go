@@ -21,13 +21,20 @@ import (
 //
 // Without a State, an ID or a RowID, it also scans each outbox that was created with the app's database handle,
 // and empties the finished records that match. If a match is unsent, the error matches outbox.ErrUnsent; see
-// outbox.Box.Erase.
+// outbox.Box.Erase. Finally, it calls a.Control.EraseJobData.
 func (a *App[Q]) DeleteJobs(ctx context.Context, f sqlq.JobFilter) (sqlq.JobResult, error) {
-	return a.deleteJobs(ctx, nil, f)
+	r, err := a.deleteJobs(ctx, nil, f)
+	if err == nil && f.State == "" && f.ID+f.RowID == "" {
+		err = a.Control.EraseJobData(ctx)
+	}
+	return r, err
 }
 
 // DeleteJobsIn is like [App.DeleteJobs], but runs in the caller's transaction, such as postgres.Tx(tx). After
 // [sqlq.ErrInFlight], the transaction remains usable. After any other error, roll back.
+//
+// It leaves the control table, whose rows no transaction may keep locked. Call a.Control.EraseJobData after
+// the commit.
 func (a *App[Q]) DeleteJobsIn(ctx context.Context, tx engine.Execer, f sqlq.JobFilter) (sqlq.JobResult, error) {
 	if tx == nil {
 		return sqlq.JobResult{}, errors.New("app: DeleteJobsIn: the transaction is nil; pass one, or use DeleteJobs")

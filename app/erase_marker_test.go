@@ -171,7 +171,7 @@ func eraseEverywhere[Q app.Queue, Tx any](t *testing.T, db interface {
 	a.Runtime.Add(&outbox.Relay{Box: marked, Publisher: resent, Done: outbox.OnMark, Pause: time.Hour, MaxPause: time.Hour})
 	require.NoError(t, a.Migrate(ctx, store.Migrations(), confirmed.Migrations(), marked.Migrations(), booked.Migrations()))
 	sqltest.Create(t, raw, sqlq.Jobs("jobs_dead", "apart"))
-	require.NoError(t, a.Control.SetLimit(ctx, control.NameOf(emails), control.Limit{By: control.ByKey, Concurrency: 3, Rate: 1000}))
+	require.NoError(t, a.Control.SetLimit(ctx, control.NameOf(emails), control.Limit{By: control.ByKey, Concurrency: 3, Rate: 0.01, Burst: 1000}))
 	stop := start(t, a.Run)
 
 	// runs has the jobs that run before the erasure, and waits those that run only after it.
@@ -247,7 +247,7 @@ func eraseEverywhere[Q app.Queue, Tx any](t *testing.T, db interface {
 		return len(record.labels(erasedCustomer)) >= len(runs) && len(record.labels(keptCustomer)) >= len(runs) && isIdle()
 	})
 	require.Equal(t, runs, record.labels(erasedCustomer))
-	for _, table := range []string{"jobs", "jobs_dead", "jobs_batches", "confirmed", "marked", "stored_schedules"} {
+	for _, table := range []string{"jobs", "jobs_dead", "jobs_batches", "confirmed", "marked", "stored_schedules", control.DefaultTable} {
 		require.True(t, slices.ContainsFunc(traces(t, raw, listTables, erasedCustomer), func(row string) bool { return strings.HasPrefix(row, table+":") }), table)
 	}
 	keptRows := count("jobs WHERE msg_key = '" + keptCustomer + "'")
@@ -270,10 +270,7 @@ func eraseEverywhere[Q app.Queue, Tx any](t *testing.T, db interface {
 			return strings.Contains(row, "done for"+erasedCustomer) || strings.Contains(row, "done per"+erasedCustomer) // these periods are done
 		})
 	}
-	// A live worker keeps its lease on the limit of a key for some seconds. The last check includes that row.
-	assert.Empty(t, slices.DeleteFunc(left(), func(row string) bool {
-		return strings.HasPrefix(row, control.DefaultTable+":") && strings.Contains(row, `{"by":"key","key":"`+erasedCustomer+`",`)
-	}))
+	assert.Empty(t, left())
 
 	// Whatever still waits now runs, and every batch finishes.
 	for _, q := range []Q{emails, resent} {

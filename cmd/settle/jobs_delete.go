@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/tableprefix"
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // jobsDelete is `settle jobs delete`.
@@ -29,14 +30,34 @@ func (s *shell) jobsDelete(ctx context.Context, cmd *cli.Command) error {
 	}
 	sel.outbox = cmd.String("outbox")
 	c := change{action.Change{Kind: action.Erase}, "permanently delete %s", "deleted", jobs}
-	// A deletion in all queues and states also covers outbox records, even if it finds no job to ask about.
-	coversRecords := sel.outbox != "" && slices.Contains(s.args.patterns, action.Wildcard) && len(sel.States) == 0 && sel.ID == ""
-	if coversRecords && s.asks(c) {
+	// A deletion in all queues and states also covers outbox records and the control table, even if it finds no
+	// job to ask about.
+	coversAll := slices.Contains(s.args.patterns, action.Wildcard) && len(sel.States) == 0 && sel.ID == ""
+	if coversAll && sel.outbox != "" && s.asks(c) {
 		if err := s.confirm(fmt.Sprintf("outbox %q: permanently empty the finished records that match?", sel.outbox)); err != nil {
 			return err
 		}
 	}
-	return s.changeJobs(ctx, sel, c)
+	if err := s.changeJobs(ctx, sel, c); err != nil || !coversAll || s.dryRun {
+		return err
+	}
+	return s.eraseControlData(ctx)
+}
+
+// eraseControlData removes the keys and errors of jobs from the control table.
+func (s *shell) eraseControlData(ctx context.Context) error {
+	ctl, end, err := s.openControl()
+	if err != nil {
+		return err
+	}
+	defer end()
+	err = ctl.EraseJobData(ctx)
+	// MySQL does not tell this account whether the table exists, and a service need not have one.
+	if errors.Is(err, control.ErrNoTable) && !s.namesControl && s.controlURL == "" {
+		s.note("warning: a control table may still have keys and errors of these jobs: %v", err)
+		return nil
+	}
+	return err
 }
 
 // otherDeadLetters returns where the queue is recorded to dead-letter, and the dead-letter table that has the

@@ -41,7 +41,8 @@ type Queue struct {
 // Usage is the current use of a limit by one key, over all processes.
 type Usage struct {
 	By By
-	// Key is the value of By, cut at 255 bytes.
+	// Key is the value of By, cut at 255 bytes. After [Control.EraseJobData], it is "(erased)" until the next
+	// message with that value.
 	Key string
 	// Running is the number of running handlers.
 	Running int

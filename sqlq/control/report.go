@@ -131,11 +131,14 @@ type reporter struct {
 	// the revision that it had then.
 	unsure   map[slot]tallies
 	revision int64
-	due      map[string]time.Time // when the depth of each queue may be read again
-	exempt   map[string]bool      // by queue, as it was last found in the table
+	// overtaken reports that an erasure has changed the worker's row during the last write, which left it so.
+	overtaken bool
+	due       map[string]time.Time // when the depth of each queue may be read again
+	exempt    map[string]bool      // by queue, as it was last found in the table
 
 	interrupted   []interruption
 	queueServices []string
+	unquotedUntil time.Time // see unquotedFor
 
 	depthWarnings throttle.Keyed // by queue
 	historyCheck  outage.Check
@@ -152,6 +155,8 @@ type storedReport struct {
 	// QueueServices are the Services that accompany one of the worker's queues. They end when the queue is
 	// removed, and a queue that has lost its workers gets an item of its own.
 	QueueServices []string `json:"queue_services,omitempty"`
+	// Erased is set by EraseJobData, and asks the worker to forget what it has quoted.
+	Erased bool `json:"erased,omitempty"`
 }
 
 func (r *reporter) document(open []*queueGate) storedReport {
@@ -163,6 +168,9 @@ func (r *reporter) document(open []*queueGate) storedReport {
 		} else {
 			stored.Attention = append(stored.Attention, a)
 		}
+	}
+	if time.Now().Before(r.unquotedUntil) {
+		stored.omitQuotes()
 	}
 	return stored
 }
@@ -212,7 +220,7 @@ func (r *reporter) run(ctx, writes context.Context) {
 		ctxtime.Sleep(ctx, time.Until(next))
 	}
 	r.worker.State = WorkerStopped
-	for try := 1; (r.write(r.reports.withValues(writes)) != nil || len(r.pending) > 0) && try < 10; try++ {
+	for try := 1; (r.write(r.reports.withValues(writes)) != nil || len(r.pending) > 0 || r.overtaken) && try < 10; try++ {
 		ctxtime.Sleep(writes, mathrand.N(time.Duration(try)*20*time.Millisecond))
 	}
 }
@@ -270,9 +278,13 @@ func (r *reporter) write(ctx context.Context) error {
 		slices.SortStableFunc(w.Queues, func(a, b WorkerQueue) int { return cmp.Compare(a.Name, b.Name) })
 	}
 	maps.DeleteFunc(r.pending, func(s slot, _ tallies) bool { return slotAt(s.span, now).number-s.number >= int64(rings[s.span].steps) })
-	rows, err := r.store.query(ctx, "''", " AND (id = :id OR expires_at < "+r.store.Clock()+")", schema.Args{"parent": workersParent, "id": w.ID})
+	rows, err := r.store.query(ctx, "CASE WHEN state LIKE :mark THEN 'erased' ELSE '' END", " AND (id = :id OR expires_at < "+r.store.Clock()+")",
+		schema.Args{"parent": workersParent, "id": w.ID, "mark": "%" + erasedMark + "%"})
 	if err != nil {
 		return err
+	}
+	if rows.rows[w.ID].state != "" {
+		r.forgetQuotes(open)
 	}
 	for s, queues := range r.unsure {
 		if rows.rows[w.ID].revision == r.revision {
@@ -291,6 +303,7 @@ func (r *reporter) write(ctx context.Context) error {
 			changes = append(changes, &change{parent: workersParent, id: id, from: row.revision})
 		}
 	}
+	var own *change
 	if w.ID != "" {
 		w.Seen = time.UnixMicro(rows.now).UTC()
 		w.Started = cmp.Or(w.Started, w.Seen.Add(-time.Since(r.began)))
@@ -298,7 +311,8 @@ func (r *reporter) write(ctx context.Context) error {
 		if w.State == WorkerStopped && len(r.interrupted) == 0 {
 			keep = keepStopped
 		}
-		changes = append(changes, &change{parent: workersParent, id: w.ID, from: r.revision, state: encodeASCII(r.document(open)), expires: w.Seen.Add(keep).UnixMicro()})
+		own = &change{parent: workersParent, id: w.ID, from: r.revision, state: encodeASCII(r.document(open)), expires: w.Seen.Add(keep).UnixMicro()}
+		changes = append(changes, own)
 	}
 	ids := []string{"none"}
 	for s := range r.pending {
@@ -320,6 +334,7 @@ func (r *reporter) write(ctx context.Context) error {
 		r.pending = make(map[slot]tallies)
 		return err
 	}
+	r.overtaken = own != nil && !own.applied
 	maps.DeleteFunc(r.pending, func(s slot, _ tallies) bool { return sent[s].applied })
 	return nil
 }

@@ -231,7 +231,8 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 			demands[s] = demand{s.expected}
 		}
 		was := snap.rows[s.id]
-		state := usageState{By: text(s.by), Key: text(s.key[:min(len(s.key), maxKeyLength)])}
+		key := text(s.key[:min(len(s.key), maxKeyLength)])
+		state := usageState{By: text(s.by), Key: key}
 		var turn turnState
 		turnID := s.turnID()
 		if err := cmp.Or(g.control.store.decode(s.id, was, &state), g.control.store.decode(turnID, snap.rows[turnID], &turn)); err != nil {
@@ -241,7 +242,7 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 		turn.rewind(snap)
 		s.blockedSince -= snap.setBackSince(s.blockedSince)
 		p, store := s.plan(&state, g, demands[s], s.yields(&turn, g.id, snap.now), now, snap.now)
-		if store {
+		if s.restoreKey(&state, key) || store {
 			state.recordDebt(snap.now)
 			p.change = &change{parent: g.queueID, id: s.id, from: was.revision, expires: state.expires(), renewal: p.renewal}
 			if p.change.expires > snap.now || was.revision == 0 {
