@@ -9,7 +9,18 @@ import (
 
 // Tally counts what is sent to a database. Unlike a [Counter], it counts each step of a batch, and it
 // covers durable transactions.
-type Tally struct{ n atomic.Int64 }
+type Tally struct {
+	n atomic.Int64
+	// Before, if set, is called with each statement before it is sent. Set it before any concurrent use.
+	Before func(sql string)
+}
+
+func (s *Tally) add(sql string) {
+	s.n.Add(1)
+	if s.Before != nil {
+		s.Before(sql)
+	}
+}
 
 // CountStatements counts the statements of db from now on. It must not run concurrently with other uses of db.
 func CountStatements(db *engine.Database) *Tally {
@@ -35,17 +46,19 @@ type tallied struct {
 }
 
 func (x tallied) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
-	x.s.n.Add(1)
+	x.s.add(sql)
 	return x.ex.Exec(ctx, sql, args...)
 }
 
 func (x tallied) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
-	x.s.n.Add(1)
+	x.s.add(sql)
 	return x.ex.Query(ctx, sql, args...)
 }
 
 func (x tallied) Batch(ctx context.Context, steps []engine.Step) error {
-	x.s.n.Add(int64(len(steps)))
+	for _, step := range steps {
+		x.s.add(step.SQL)
+	}
 	return x.ex.Batch(ctx, steps)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -73,6 +74,29 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 	})
 	s.settleWithheld(s.background, withheld)
 	return rows
+}
+
+// confirmSuperseded locks a row that tx is about to drop as superseded. If its successor has been removed since
+// the claim, the row has its key back, and the verdict becomes a release.
+func (s *settler) confirmSuperseded(ctx context.Context, tx driver.Execer, j *job) error {
+	l := s.layout
+	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s = %s", l.Out(schema.RoleUnique, ""), l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
+	if !s.queue.DB.OneWriter {
+		text += " FOR UPDATE"
+	}
+	st, err := schema.CompileStatement(s.queue.DB.Dialect, text)
+	if err != nil {
+		return err
+	}
+	vs := s.valuesOf(j.row)
+	var key sql.NullString
+	if _, err := driver.QueryOne(s.statementContext(ctx), tx, st.SQL, st.Args(&vs), &key); err != nil {
+		return err
+	}
+	if key.Valid && !schema.IsPredecessorKey(key.String) {
+		j.s.Verdict = settle.Verdict{Action: settle.ActionRelease}
+	}
+	return nil
 }
 
 // reportOrdering logs the first of consecutive failures to check, drop or defer a row.

@@ -199,7 +199,7 @@ func (s *settler) inLists(todo []*job) bool {
 // listed reports whether a batch statement covers j, or j needs no statement.
 func (s *core) listed(j *job) bool {
 	e := s.event(j)
-	return !s.lacksDestination(e) && j.s.Verdict.Event == nil && !j.row.recorder.hasLongResult() && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
+	return !s.lacksDestination(e) && j.s.Verdict.Cause != errSuperseded && j.s.Verdict.Event == nil && !j.row.recorder.hasLongResult() && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
 }
 
 // lacksDestination reports whether e is a dead letter that has no dead-letter queue. It fails like a
@@ -228,6 +228,11 @@ func (s *settler) applyAll(ctx context.Context, ex driver.Execer, todo []*job) e
 func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err error) {
 	if j.s.Verdict.Event != nil {
 		return s.applyCustomEvent(ctx, ex, j)
+	}
+	if j.s.Verdict.Cause == errSuperseded {
+		if err := s.confirmSuperseded(ctx, ex, j); err != nil {
+			return err
+		}
 	}
 	r := j.row
 	e := s.event(j)

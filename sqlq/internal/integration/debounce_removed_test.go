@@ -1,6 +1,8 @@
 package integration_test
 
 import (
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -86,6 +88,33 @@ func TestDebounce_ReturnsTheKeyToAJobThatWaitsForItsRetry(t *testing.T) {
 		holder, err := q.GetUnique(t.Context(), "k")
 		require.NoError(t, err)
 		assert.Equal(t, first.ID, holder.ID)
+	})
+}
+
+func TestDebounce_KeepsAJobThatGetsItsKeyBackAfterItsClaim(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		var q *engine.Queue
+		var successor atomic.Pointer[string]
+		// A consumer lists the predecessors between the claim of a superseded row and its drop.
+		sqltest.CountStatements(db).Before = func(sql string) {
+			if !strings.Contains(sql, "THEN 1 ELSE 0 END FROM") || !strings.Contains(sql, "BETWEEN 'superseded0'") {
+				return
+			}
+			if id := successor.Swap(nil); id != nil {
+				assert.NoError(t, q.Cancel(t.Context(), *id))
+			}
+		}
+		q = sqltest.Create(t, db, sqlq.Jobs("jobs", "main"))
+		c := sqltest.Open(t, q, settle.Registration{})
+		enqueueOne(t, q, debounced("first"))
+		running := sqltest.Receive(t, c, 1)[0]
+		successor.Store(new(enqueueOne(t, q, debouncedLater("second")).ID))
+		require.NoError(t, sqltest.Settle(c, running, retryIn(0)))
+
+		retried := sqltest.Receive(t, c, 1)[0]
+		assert.Nil(t, successor.Load())
+		assert.Equal(t, "first", string(retried.Body))
+		assert.Equal(t, 2, retried.Attempt)
 	})
 }
 
