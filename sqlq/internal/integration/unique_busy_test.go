@@ -71,7 +71,7 @@ func openBusyApp(t *testing.T, kind string) (a busyApp) {
 }
 
 // stream publishes m in four overlapping transactions at a time, until stop is called. It returns once they overlap.
-func (a busyApp) stream(t *testing.T, q *engine.Queue, level sql.IsolationLevel, m settle.Message) (stop func()) {
+func (a busyApp) stream(t *testing.T, q *engine.Queue, level sql.IsolationLevel, m ...settle.Message) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	published := make(chan string)
 	var requests sync.WaitGroup
@@ -82,13 +82,13 @@ func (a busyApp) stream(t *testing.T, q *engine.Queue, level sql.IsolationLevel,
 				if !assert.NoError(t, err) {
 					return
 				}
-				if err := q.PublishIn(context.Background(), a.wrap(tx), m); err != nil { // an application repeats a deadlocked transaction
+				if err := q.PublishIn(context.Background(), a.wrap(tx), m...); err != nil { // an application repeats a deadlocked transaction
 					assert.False(t, settle.IsPermanent(err), "%v", err)
 					_ = tx.Rollback()
 					continue
 				}
 				select {
-				case published <- m.Unique.Key:
+				case published <- m[0].Unique.Key:
 				default:
 				}
 				time.Sleep(50 * time.Millisecond) // the request's work
