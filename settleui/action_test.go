@@ -74,11 +74,11 @@ func TestBulkAction_NeverExceedsTheConfirmedCount(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
 		d.publish(1, settle.Message{Delay: time.Hour})
 		d.publish(1010, settle.Message{})
-		page := d.standalone(settleui.Options{}).post(d.at("state", "ready"), "ask", "cancel", "all", "on")
-		assert.Contains(t, page.text(), "Cancel 1,010 ready jobs?")
+		page := d.standalone(settleui.Options{}).post(d.at("state", "ready"), "ask", "priority", "all", "on")
+		assert.Contains(t, page.text(), "1,010 ready jobs")
 		require.NoError(t, d.emails.Reschedule(t.Context(), "1", 0)) // an older job enters the state
 		d.await(sqlq.JobReady, 1011)
-		assert.Contains(t, page.confirm(), "nothing was changed: 1,011 jobs match now, but 1,010 were confirmed")
+		assert.Contains(t, page.confirm("priority", "7"), "nothing was changed: 1,011 jobs match now, but 1,010 were confirmed")
 		assert.Equal(t, 1011, d.count(sqlq.JobReady))
 	})
 }

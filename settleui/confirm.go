@@ -208,7 +208,7 @@ func (c *confirmation) describeSelection(q queue, at address, plan *action.Plan)
 		to.Ask = at.Ask
 		to.Ticket = string(newTicket())
 		c.Waiting = to.String()
-		c.MayMove = len(plan.Bounds.IDs) == 0
+		c.MayMove = len(plan.Bounds.IDs) == 0 && plan.Bounds.Rows == ""
 	}
 }
 

@@ -59,7 +59,7 @@ const (
 
 // readSubmission parses the POST of a confirmation, or of the page of one dead letter.
 func (h *handler) readSubmission(r *http.Request, q queue, at address, b *button) (s submission, err error) {
-	bounds := action.Bounds{IDs: r.PostForm["pick"], Groups: r.PostForm["group"]}
+	bounds := action.Bounds{IDs: r.PostForm["pick"], Rows: r.PostFormValue("rows"), Groups: r.PostForm["group"]}
 	bounds.Count, _ = strconv.Atoi(r.PostFormValue("total")) // 0 if it is missing
 	if at.Letter != "" && at.isDead() {
 		bounds.IDs = []string{at.Letter}
@@ -95,7 +95,7 @@ func (h *handler) readSubmission(r *http.Request, q queue, at address, b *button
 		}
 	}
 	s.namesUnfinished = b == cancelJobs && r.PostForm.Has(unfinishedField)
-	if len(bounds.IDs) > 0 {
+	if len(bounds.IDs) > 0 || bounds.Rows != "" {
 		s.States = []sqlq.JobState{b.follows(s.State)}
 	}
 	if b == setPriority {
@@ -116,7 +116,7 @@ func (s submission) apply(ctx context.Context, progress func(action.Result)) (r 
 	if r, err = plan.Apply(ctx, progress); err != nil {
 		return r, nil, err
 	}
-	// A large confirmation names no rows, so the new plan does not know those that have stopped matching.
+	// The plan of a large confirmation searches again, so it does not know the rows that have stopped matching.
 	r.Missing += max(s.Within.Count-r.Handled(), 0)
 	if s.namesUnfinished {
 		unfinished, err = plan.Unfinished(ctx, s.change.AsOf, r)
@@ -148,6 +148,9 @@ func boundFields(s action.Selection, b action.Bounds, t ticket) []figure {
 	fields := []figure{{ticketField, string(t)}, {"total", strconv.Itoa(b.Count)}}
 	if b.AsOf != "" {
 		fields = append(fields, figure{"before", b.AsOf})
+	}
+	if b.Rows != "" {
+		fields = append(fields, figure{"rows", b.Rows})
 	}
 	if !b.Until.IsZero() {
 		fields = append(fields, figure{untilField(s), formatBound(b.Until)})

@@ -272,8 +272,16 @@ func (p *Plan) keepWithin() error {
 	if b == nil || len(p.selection.IDs) > 0 {
 		return nil
 	}
+	confirmed, err := unpackRows(b.Rows)
+	if err != nil {
+		return err
+	}
 	matching := 0
-	for _, part := range p.parts {
+	for i, part := range p.parts {
+		if confirmed != nil {
+			part.IDs = slices.DeleteFunc(part.IDs, confirmed.lacks)
+			p.parts[i] = part
+		}
 		matching += len(part.IDs)
 	}
 	if matching > b.Count {
@@ -308,5 +316,7 @@ func (p *Plan) bind() {
 	b.Groups = slices.Compact(slices.Sorted(slices.Values(b.Groups)))
 	if namesRows {
 		b.AsOf = ""
+	} else if p.change.Kind == Cancel {
+		b.Rows = packRows(p.parts)
 	}
 }

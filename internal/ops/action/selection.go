@@ -58,6 +58,9 @@ type Bounds struct {
 	ID string
 	// IDs has every ID, if there are at most maxIDs. Otherwise it is empty.
 	IDs []string
+	// Rows names the rows of a larger Cancel in a short form, so that it can follow them into other states. It is
+	// empty if they do not fit.
+	Rows string
 	// AsOf excludes later rows of a table if IDs is empty; see [sqlq.JobFilter].
 	AsOf string
 	// Until excludes the messages that were dead-lettered later, even under a counted ID.
