@@ -80,6 +80,7 @@ func (c *Clock) publish() {
 		return
 	}
 	c.server = now
+	noteProgress(c.t)
 	_, err := c.conn.Exec(context.Background(), "SELECT setval('clock', $1)", c.server.UnixMicro())
 	assert.NoError(c.t, err, "setting the server's clock")
 }
