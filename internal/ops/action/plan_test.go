@@ -161,9 +161,9 @@ func TestPlan_RejectsBoundsThatNoLongerHold(t *testing.T) {
 	s.add(1, settle.Message{Delay: time.Hour})
 	s.add(large, settle.Message{})
 	sel := action.Selection{Queue: s.queue, States: []sqlq.JobState{sqlq.JobReady}}
-	sel.Within = &s.plan(sel, action.Cancel, &action.Review{Portable: true}).Bounds
+	sel.Within = &s.plan(sel, action.SetPriority, &action.Review{Portable: true}).Bounds
 	require.NoError(t, s.queue.Reschedule(t.Context(), "1", 0))
-	_, err := sel.Plan(t.Context(), action.Change{Kind: action.Cancel}, nil)
+	_, err := sel.Plan(t.Context(), action.Change{Kind: action.SetPriority}, nil)
 	assert.Equal(t, &action.ExcessError{Matching: large + 1, Confirmed: large}, err)
 
 	sel.Within = &action.Bounds{Count: 2 * large}
