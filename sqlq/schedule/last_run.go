@@ -116,12 +116,13 @@ func (result publication) enqueued(msgs []settle.Message, i int) bool {
 }
 
 // markExtraRun records the job of RunNow or RunOnStart after its commit, so that it needs no further privilege.
-func (r *runner) markExtraRun(ctx context.Context, p *entryState, rows map[string]stamp, at time.Time) {
+func (r *runner) markExtraRun(ctx context.Context, p *entryState, rows map[string]stamp, at time.Time) (written bool) {
 	r.ensureMarks(ctx, p.Name, rows)
 	call, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
 	defer end()
 	_, err := r.replaceRow(call, lastRow(p.Name), lastRow(p.Name), at)
 	r.lastRunCheck.Record(ctx, r.Logger, lastRunTask, err)
+	return err == nil
 }
 
 // position returns the time in the entry's row. If that is an instant that has run under earlier rules of the

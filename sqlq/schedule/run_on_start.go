@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -32,6 +33,7 @@ func startID(e *Entry) string { return startPrefix + escape(e.Name) }
 type startAttempt struct {
 	msgs    []settle.Message // nil until Message has returned
 	grouped *startOutcome    // nil unless a group has committed the run
+	failed  *fallback.Group  // nil unless a group has failed to commit it
 }
 
 // startMessages returns the message of the run at start. It calls Message once per poll.
@@ -97,12 +99,13 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if result.skipped > 0 { // restarts would otherwise displace the runs that have a job
 		return nil
 	}
-	if group == nil || !group.marked {
-		r.markExtraRun(ctx, p, rows, now)
+	if group == nil {
+		group = new(startOutcome)
 	}
-	if group == nil || !group.recorded {
-		r.recordRuns(ctx, p, rows, result.runs(msgs, TriggerStart, now))
-	}
+	group.unrecorded.RepeatPart(func() bool {
+		marked := group.marked || r.markExtraRun(ctx, p, rows, now)
+		return (group.recorded || r.recordRuns(ctx, p, rows, result.runs(msgs, TriggerStart, now))) && marked
+	})
 	return nil
 }
 
@@ -131,7 +134,10 @@ func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []c
 	if group := p.attempt.grouped; group != nil {
 		result = group.publication
 	} else {
-		result, keyErr = r.publish(ctx, p, to, changes, []settle.Message{keyed})
+		p.attempt.failed.RepeatPart(func() bool {
+			result, keyErr = r.publish(ctx, p, to, changes, []settle.Message{keyed})
+			return keyErr == nil
+		})
 	}
 	if !r.mayRejectKey(keyErr, p.failed) {
 		if keyErr != nil || result.skipped == 0 {

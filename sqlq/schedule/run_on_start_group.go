@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -43,7 +44,8 @@ type groupedStart struct {
 // startOutcome is what a committed group has done for one entry.
 type startOutcome struct {
 	publication
-	marked, recorded bool // it has also written the entry's last run, and its run row
+	marked, recorded bool            // it has also written the entry's last run, and its run row
+	unrecorded       *fallback.Group // nil unless those writes have failed
 }
 
 // groupableStarts returns the entries that have a run at start to try, and share their queue with another.
@@ -85,13 +87,26 @@ func (r *runner) startInGroup(ctx context.Context, p *entryState, rows map[strin
 			}
 		},
 		Batch: func(ctx context.Context, all []*groupedStart) error {
-			return r.callEntry(ctx, all[0].entryState, func(ctx context.Context) error { return r.publishStarts(ctx, all) })
+			err := r.callEntry(ctx, all[0].entryState, func(ctx context.Context) error { return r.publishStarts(ctx, all) })
+			if errors.Is(err, errUnknownDuplicate) || isOvertaken(err) { // a healthy scheduler has these
+				return err
+			}
+			return r.operation("runs at start").SharedError(len(all), err)
 		},
 		Grace: func() time.Duration { return 0 },
 	}
-	if s != nil && r.starts.Do(ctx, p.To, s, work) == nil {
-		p.attempt.grouped = &s.outcome
+	if s == nil {
+		return
 	}
+	if err := r.starts.Do(ctx, p.To, s, work); err != nil {
+		p.attempt.failed = database.GroupOf(err)
+		return
+	}
+	p.attempt.grouped = &s.outcome
+}
+
+func (r *runner) operation(name string) database.Operation {
+	return database.Operation{DB: r.table.DB, Name: name, Table: r.table.Name, Logger: r.Logger}
 }
 
 // planStart returns nil unless publishStart would publish a message with the scheduler's key.
@@ -138,9 +153,10 @@ func (r *runner) publishStarts(ctx context.Context, all []*groupedStart) error {
 	for i, s := range all {
 		s.outcome.publication = result.of(i)
 	}
-	if r.recordStarts(ctx, all) != nil {
+	if err := r.recordStarts(ctx, all); err != nil {
+		failed := r.operation("record runs at start").Failed(len(all)-result.skipped, err)
 		for _, s := range all {
-			s.outcome.marked, s.outcome.recorded = false, false
+			s.outcome = startOutcome{publication: s.outcome.publication, unrecorded: failed}
 		}
 	}
 	return nil

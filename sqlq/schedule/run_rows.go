@@ -145,13 +145,15 @@ func (result publication) runs(msgs []settle.Message, trigger Trigger, now time.
 
 // recordRuns adds runs to the entry's run row, and logs a failure. rows may be outdated. If it is nil,
 // recordRuns reads the table.
-func (r *runner) recordRuns(ctx context.Context, p *entryState, rows map[string]stamp, runs []Run) {
+func (r *runner) recordRuns(ctx context.Context, p *entryState, rows map[string]stamp, runs []Run) (written bool) {
 	if len(runs) == 0 {
-		return
+		return true
 	}
 	call, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
 	defer end()
-	r.recordCheck.Record(ctx, r.Logger, recordTask, r.writeRuns(call, p, rows, runs))
+	err := r.writeRuns(call, p, rows, runs)
+	r.recordCheck.Record(ctx, r.Logger, recordTask, err)
+	return err == nil
 }
 
 func (r *runner) writeRuns(ctx context.Context, p *entryState, rows map[string]stamp, runs []Run) (err error) {

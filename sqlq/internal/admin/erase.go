@@ -47,6 +47,8 @@ type erasure struct {
 	byFilter bool
 	// parents has the parents of the batches whose completion jobs were deleted.
 	parents map[string]bool
+
+	rejected int // how many rows the database has refused to delete
 }
 
 // erasedRow is a locked row.
@@ -161,12 +163,18 @@ func (e *erasure) erase(ctx context.Context, ids []any) (locked []any, err error
 		return nil, err
 	case len(ids) == 1:
 		outcomes = []error{err}
+		e.rejected++
 	default:
-		if locked, err = e.erase(ctx, ids[:len(ids)/2]); err != nil {
-			return nil, err
-		}
-		more, err := e.erase(ctx, ids[len(ids)/2:])
-		return append(locked, more...), err
+		failures := e.rejected
+		e.q.operation(ctx, "erase").Failed(len(ids), err).Repeat(func() bool {
+			var more []any
+			if locked, err = e.erase(ctx, ids[:len(ids)/2]); err == nil {
+				more, err = e.erase(ctx, ids[len(ids)/2:])
+			}
+			locked = append(locked, more...)
+			return err == nil && e.rejected == failures
+		})
+		return locked, err
 	}
 	for i, outcome := range outcomes {
 		switch {
