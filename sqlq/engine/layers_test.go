@@ -45,18 +45,20 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const admin, pick = "/sqlq/internal/admin", "/sqlq/internal/pick"
 	const dberr, database = "/sqlq/internal/dberr", "/sqlq/internal/database"
 	const inflight, migrate = "/sqlq/internal/inflight", "/sqlq/internal/migrate"
+	const insert = "/sqlq/internal/insert"
 	for dir, allowed := range map[string][]string{ // "" is the root package
 		"internal/driver":   {},
 		"internal/schema":   {"", "/sqlq", driver},
 		"internal/dberr":    {"", driver, schema},
 		"internal/inflight": {schema},
+		"internal/insert":   {schema},
 		"internal/pick":     {"", schema},
 		"internal/migrate":  {"", "/sqlq", driver, schema, dberr},
-		"internal/database": {"", "/sqlq", driver, schema, dberr, migrate},
+		"internal/database": {"", "/sqlq", driver, schema, dberr, insert, migrate},
 		"internal/consume":  {"", "/sqlq", driver, schema, dberr, database, inflight, pick},
 		"internal/table":    {"", "/sqlq", driver, schema, migrate, database},
 		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, database, consume},
-		"engine":            {"", "/sqlq", "/deadletter", driver, schema, migrate, database, consume, admin},
+		"engine":            {"", "/sqlq", "/deadletter", driver, schema, insert, migrate, database, consume, admin},
 	} {
 		for _, path := range imports(t, dir) {
 			if !isHelper(path) {

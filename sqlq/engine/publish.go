@@ -71,7 +71,8 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 		for i := range rows {
 			rows[i].probes = impatient && rows[i].Unique != nil
 		}
-		rows, duplicates, err := q.findHolders(ctx, tx, !impatient, in, rows)
+		plan, err := q.planKeys(ctx, tx, !impatient, in, rows)
+		rows, duplicates := plan.arrange(rows)
 		if err == nil && !impatient {
 			err = in.peek(ctx, tx, rows)
 		}
@@ -101,6 +102,9 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 			}
 		}
 		q.reportResults(ctx, tx, in, duplicates)
+		if plan != nil {
+			plan.table.Finish(allStored(rows))
+		}
 		return nil
 	})
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // commitRows inserts rows in a transaction of their own.
-func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) error {
+func (q *Queue) commitRows(ctx context.Context, in *inserts, plan *keyPlan, todo []outgoing) error {
 	if q.skipDuplicate(ctx, in, todo) {
 		return nil
 	}
@@ -36,8 +36,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			return q.insertShared(ctx, in, todo, func() error {
 				ctx := database.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name})
 				return database.InsertOn(ctx, q.db, q.poolFor(in, keyed), keyed, func() (steps []Step) {
-					if of != nil { // a repetition
-						forgetHolders(todo)
+					if of != nil && plan != nil { // a repetition
+						plan.table.Tolerate(plan.Again())
+						todo = q.withoutDuplicates(ctx, in, plan, todo)
 					}
 					steps, of, sets = in.insertions(q.db.Durable, todo)
 					return steps
@@ -45,8 +46,12 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			})
 		})
 		undone := err != nil && sets && database.RepeatsInParts(ctx, q.db, err)
-		if undone && forgetHolders(todo) {
-			continue
+		if undone && plan != nil {
+			if retry, err := plan.Retry(); retry {
+				plan.table.Tolerate(err)
+				todo = q.withoutDuplicates(ctx, in, plan, todo)
+				continue
+			}
 		}
 		bad, _ := errors.AsType[*driver.StepError](err)
 		noRow := bad == nil || bad.Index >= len(of) // the error names no row, as when the commit fails
@@ -63,7 +68,8 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			if shared, err := q.db.Shared(ctx); err == nil {
 				q.eachQueue(todo, func(key schema.QueueKey, after time.Duration) { database.WakeQueue(shared, key, after) })
 			}
-			todo = again
+			todo, plan = again, nil // the plan has rows that are committed
+			forgetHolders(todo)
 			if err := q.freeExpiredKeys(ctx, q.db.DB, in.layout, todo); err != nil {
 				for i := range todo {
 					todo[i].fail(err)
@@ -132,7 +138,7 @@ func (q *Queue) commitParts(ctx context.Context, in *inserts, cause error, parts
 	q.inserting(ctx).Failed(size, cause).Repeat(func() bool {
 		inserted := true
 		for _, rows := range parts {
-			if err = q.commitRows(ctx, in, rows); err != nil {
+			if err = q.commitRows(ctx, in, nil, rows); err != nil {
 				return false
 			}
 			inserted = inserted && !slices.ContainsFunc(rows, func(o outgoing) bool { return *o.err != nil })
@@ -189,7 +195,7 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		o.written = 0
 		steps = o.countWritten(in, steps, -1)
 		switch _, fitsSet := in.shapeOf(o); {
-		case n > 1, o.late && fitsSet:
+		case n > 1, fitsSet && o.key != nil && o.key.Late:
 			steps = in.setSteps(steps, rows[i:i+n], ex)
 			sets = true
 		case o.Unique != nil && o.Unique.Waiting:
@@ -344,7 +350,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		case o.found == schema.OnceExpired: // a trigger or a policy may have discarded the update
 			o.fail(fmt.Errorf("%s: key %q cannot be taken from its expired message; allow updates of the Unique column", q.name, o.Unique.Key))
 		case o.found == schema.OnceTaken:
-			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
+			o.fail(settle.Permanent(fmt.Errorf("%s: %w", q.name, schema.KeyConflict(o.Unique.Key, o.named))))
 		case o.found == schema.OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update
 			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
 		case o.found == schema.OnceThere || !in.lacks || in.uncounted || o.written > 0 && !o.unsure:

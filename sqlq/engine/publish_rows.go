@@ -8,6 +8,7 @@ import (
 	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/insert"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -26,12 +27,10 @@ type outgoing struct {
 	locks   int64 // [schema.SetRules].ChildLocks before its INSERT
 	unsure  bool  // a trigger may have rolled the written rows back
 
-	single bool  // the row must not be part of a set
-	looked bool  // [Queue.findHolders] has found the key free, or its holder
-	holder any   // the id of that holder
-	late   bool  // the row has been moved behind later ones, and its set must not wait for a holder
-	probes bool  // see [KeyGuards]
-	pins   int64 // 1: see [KeyGuards]
+	key    *insert.Row // nil without a unique key
+	single bool        // the row must not be part of a set
+	probes bool        // see [KeyGuards]
+	pins   int64       // 1: see [KeyGuards]
 
 	receipt *sqlq.Receipt // nil: the caller wants none
 	rowID   any           // as the database returned it
@@ -55,6 +54,9 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 			continue
 		}
 		o := outgoing{Values: v, message: &msgs[i], position: i, err: &errs[i], named: msgs[i].ID != "" && v.ID == any(msgs[i].ID), tell: v.Unique != nil && msgs[i].Unique.Tell}
+		if v.Unique != nil {
+			o.key = newKeyRow(&o)
+		}
 		if receipts != nil {
 			o.receipt = &receipts[i]
 			identifyRow(in.layout, &o.Values)

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/insert"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -17,11 +18,7 @@ type shape struct {
 	replies         bool // the ids come from the server's reply
 	keyed, pins     bool
 	probes          bool
-	kind            int  // of the keys
-	held, noWait    bool // see [schema.HolderForm].Lock
-	// strict fails if a key that was free has gained a holder. On InnoDB, the application's transaction
-	// skips such a row instead, because it cannot release its locks for a repetition.
-	strict bool
+	insert.Shape    // of the keys
 }
 
 // shapeOf returns the shape of a row, and false if the row needs a statement of its own.
@@ -29,18 +26,16 @@ func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
 	s := shape{withID: o.ID != nil, expires: o.Expires != nil, keyed: o.Unique != nil, pins: o.pins == 1, probes: o.probes}
 	s.ids = o.receipt != nil && (s.keyed || !s.withID)
 	switch {
-	case o.single, in.rules.Rows == 0, s.ids && !in.rules.IDs && (!o.looked || o.Unique.HoldFor > 0 && o.holder == nil):
+	case o.single, in.rules.Rows == 0:
 		return s, false
 	case o.Key == nil && in.columns[schema.RoleKey].NotNull: // MySQL may store a zero instead of rejecting the set
 		return s, false
 	case s.keyed:
-		s.kind = o.keyKind()
-		s.held = o.looked && o.holder != nil
-		s.noWait = o.late
-		s.strict = o.looked && (o.probes || in.rules.KeyIndex == "")
-		return s, in.rules.Keys && (o.looked || !in.needsHolder(o))
+		// A set for keys reads the ids by key. The message of a timed key does not store the key.
+		s.Shape = o.key.Shape
+		return s, s.Way != insert.Single && (!s.ids || in.rules.IDs || s.Way != insert.Unchecked && s.Kind != insert.Timed)
 	}
-	return s, true
+	return s, !s.ids || in.rules.IDs
 }
 
 // size returns roughly how many bytes the row adds to a statement.
@@ -58,33 +53,21 @@ func (in *inserts) nextSet(rows []outgoing) int {
 	if !ok || len(rows) == 1 {
 		return 1
 	}
-	rows = rows[:min(len(rows), in.rules.Rows)]
-	var keys map[[2]string]bool
+	var sameSet func(*insert.Row) bool
 	if first.keyed {
-		keys = make(map[[2]string]bool, min(len(rows), 128))
+		sameSet = insert.SameSet(rows[0].key)
 	}
-	size := 0
-	for i := range rows {
-		o := &rows[i]
-		size += o.size()
-		if s, ok := in.shapeOf(o); !ok || s != first || size > in.rules.Bytes {
-			return max(i, 1)
-		}
-		if first.keyed { // a repeated key starts a new statement, which sees the row that has the key
-			key := [2]string{o.Group, o.Unique.Key}
-			if keys[key] {
-				return i
-			}
-			keys[key] = true
-		}
-	}
-	return len(rows)
+	return in.rules.SetLen(len(rows), func(i int) (int, bool) {
+		s, ok := in.shapeOf(&rows[i])
+		return rows[i].size(), ok && s == first && (!s.keyed || sameSet(rows[i].key))
+	})
 }
 
 // setInsert is the compiled set statement of one shape.
 type setInsert struct {
 	*schema.Set
 	getters []func(*schema.Values) any
+	holds   int  // how many of the first parameters are those of the holds
 	spaced  bool // the rows' due times are a microsecond apart
 }
 
@@ -94,7 +77,8 @@ func (in *inserts) setFor(s shape) *setInsert {
 		return known.(*setInsert)
 	}
 	l := in.layout
-	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed, Strict: s.strict, KeyIndex: in.rules.KeyIndex, Probe: s.probes}
+	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed, KeyIndex: in.rules.KeyIndex, Probe: s.probes}
+	form.Strict = s.Way == insert.Free && (s.probes || !in.rules.SkipsKeys(l, s.withID))
 	if s.pins {
 		form.Pin = l.KeyGuards().Pin
 	}
@@ -102,16 +86,13 @@ func (in *inserts) setFor(s shape) *setInsert {
 	set := &setInsert{}
 	d := schema.DialectOf(l)
 	switch {
-	case s.held:
-		holders := in.holderForm(s.kind)
-		holders.NoWait = s.noWait
+	case s.Way == insert.Lock:
+		holders := in.waiting.holders[index(s.Kind == insert.Replacing)]
+		holders.NoWait = s.Late
 		set.Set = d.(schema.HolderFinder).CompileHolderSet(l, holders)
-		if s.kind == timedKey {
-			inHoldGroup(set.Set)
-		}
-	case s.kind == timedKey:
-		form.IDs = false
-		holds := inHoldGroup(d.CompileSet(l, in.holdRow(), form))
+	case s.Kind == insert.Timed:
+		holds := in.holdSet(s, form)
+		set.holds = len(holds.Names)
 		set.Set = schema.JoinSets(holds, d.CompileSet(l, row, schema.SetForm{Guard: form.Guard, IDs: s.ids && !s.withID}))
 	case s.keyed:
 		set.Set = d.CompileSet(l, row.WithKey(l), form)
@@ -121,45 +102,67 @@ func (in *inserts) setFor(s shape) *setInsert {
 		set.Set = d.CompileSet(l, row, form)
 	}
 	set.getters = set.Getters()
-	set.spaced = (spacesRows(l) || s.held) && !slices.Contains(set.Names, "now") // :now is each row's own
+	set.spaced = (spacesRows(l) || s.Way == insert.Lock) && !slices.Contains(set.Names, "now") // :now is each row's own
 	in.sets.Store(s, set)
 	return set
 }
 
-// inHoldGroup makes a set look for its keys among the holds.
-func inHoldGroup(set *schema.Set) *schema.Set {
-	for i, name := range set.Names {
+// holdSet returns the statement that takes the holds of a set with timed keys. It fails unless it takes all.
+func (in *inserts) holdSet(s shape, form schema.SetForm) *schema.Set {
+	l := in.layout
+	d := schema.DialectOf(l)
+	var set *schema.Set
+	if s.Way == insert.Renew {
+		set = d.(schema.HolderFinder).CompileHolderSet(l, l.RenewForm(in.holdRow(), form.Guard, s.probes))
+	} else {
+		form.IDs, form.Strict = false, true
+		set = d.CompileSet(l, in.holdRow(), form)
+	}
+	names := slices.Clone(set.Names)
+	for i, name := range names {
 		if name == "group" {
-			set.Names[i] = "hold_group"
+			names[i] = "hold_group"
 		}
 	}
-	return set
+	return &schema.Set{Names: names, Steps: func(rows schema.SetRows) []Step {
+		rows.Report = func(int, int, any) {} // the insert of the messages has the same guard, and reports it
+		return set.Steps(rows)
+	}}
 }
 
 // setSteps adds the steps that insert rows of one shape on ex.
 func (in *inserts) setSteps(steps []Step, rows []outgoing, ex Execer) []Step {
 	s, _ := in.shapeOf(&rows[0])
 	s.replies = s.ids && !s.keyed && in.readsReplies(ex)
-	s.noWait = s.noWait || s.held && in.guards.lock != nil && database.IsImpatient(ex)
+	s.Late = s.Late || s.Way == insert.Lock && in.guards.lock != nil && database.IsImpatient(ex)
 	set := in.setFor(s)
 	for i := range rows {
 		rows[i].found = schema.OnceDone
 		rows[i].rowID = nil
 	}
+	var byKey []*outgoing // the holds are taken in the order of their keys, and the messages keep theirs
+	for i := 0; set.holds > 0 && i < len(rows); i++ {
+		byKey = append(byKey, &rows[i])
+	}
+	slices.SortFunc(byKey, func(a, b *outgoing) int { return insert.Compare(a.key, b.key) })
 	return append(steps, set.Steps(schema.SetRows{
 		Len: len(rows),
 		Value: func(row, param int) any {
+			o := &rows[row]
+			if param < set.holds {
+				o = byKey[row]
+			}
 			switch name := set.Names[param]; {
 			case set.spaced && name == "delay":
-				return rows[row].Delay + int64(row)
-			case s.held && name == "hold_id":
-				return rows[row].holder
+				return o.Delay + int64(row)
+			case (s.Way == insert.Lock || s.Way == insert.Renew) && name == "hold_id":
+				return o.key.Holder
 			}
-			return set.getters[param](&rows[row].Values)
+			return set.getters[param](&o.Values)
 		},
 		Report: func(row, result int, id any) {
-			if result == schema.SetMissed || s.held && s.kind == timedKey {
-				id = nil // it is not that of a message
+			if result == schema.SetMissed {
+				id = nil // it is that of another message
 			}
 			rows[row].found = result
 			rows[row].rowID = id

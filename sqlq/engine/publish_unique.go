@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/insert"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -167,10 +168,14 @@ func (q *Queue) freeExpiredKeys(ctx context.Context, ex Execer, l *schema.Layout
 }
 
 // guards are compiled [KeyGuards]; nil where there is none.
-type guards struct{ peek, pin, probe, probeHold, lock, lockHold *schema.Statement }
+type guards struct {
+	peek, pin, probe, probeHold, lock, lockHold *schema.Statement
+	pinned                                      string
+}
 
 func compileGuards(l *schema.Layout) (g guards, err error) {
 	texts := l.KeyGuards()
+	g.pinned = texts.Pinned
 	for into, text := range map[**schema.Statement]string{
 		&g.peek: texts.Peek, &g.pin: texts.Pin, &g.probe: texts.Probe, &g.probeHold: texts.ProbeHold, &g.lock: texts.Lock, &g.lockHold: texts.LockHold,
 	} {
@@ -202,9 +207,10 @@ func (g guards) before(o *outgoing, ex Execer) *schema.Statement {
 // failUncommitted fails all rows if [database.UncommittedKeys] finds a key, and reports whether it did.
 func (q *Queue) failUncommitted(ctx context.Context, tx Execer, in *inserts, rows []outgoing) bool {
 	keys := make([]schema.WantedKey, len(rows))
-	for i, key := range storedKeys(rows) {
-		u := rows[i].Unique
-		keys[i] = schema.WantedKey{StoredKey: key, LocksHolder: u != nil && (u.Waiting || u.HoldFor > 0)}
+	for i := range rows {
+		if key := rows[i].key; key != nil {
+			keys[i] = schema.WantedKey{StoredKey: key.StoredKey, LocksHolder: key.Kind != insert.Plain}
+		}
 	}
 	errs := database.UncommittedKeys(ctx, q.db, tx, in.layout, in.rules, keys)
 	for i, err := range errs {
@@ -221,7 +227,7 @@ func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	for i := range rows {
 		o := &rows[i]
 		st := in.guards.peek
-		if st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting && !o.looked {
+		if st != nil && o.key != nil && o.key.Kind == insert.Plain && o.key.Way != insert.Free {
 			if len(st.Params) == 0 {
 				if same = append(same, o); len(same) > 1 {
 					continue

@@ -22,10 +22,11 @@ const (
 	markerConflict  = "9223372036854775805"
 	markerFreed     = "9223372036854775804" // the key was taken from a running row
 	markerExpired   = "9223372036854775803" // the key was taken from an expired row, and the INSERT must run again
+	markerSeen      = "9223372036854775802" // like markerDuplicate, for the holder @settle_id
 )
 
 // inserted is the condition that no statement has found the key taken.
-const inserted = "LAST_INSERT_ID() NOT IN (" + markerDuplicate + ", " + markerConflict + ", " + markerExpired + ")"
+const inserted = "LAST_INSERT_ID() NOT IN (" + markerDuplicate + ", " + markerConflict + ", " + markerExpired + ", " + markerSeen + ")"
 
 // Once implements schema.Dialect.
 func (dialect) Once(l *schema.Layout, row, hold *schema.Insertion) []string {
@@ -41,7 +42,7 @@ func (d dialect) OnceReturning(l *schema.Layout, row, hold *schema.Insertion) []
 	if hold != nil {
 		return all
 	}
-	return append(all, findHolder(l, ":group", "TRUE")+";\nSET @settle_word = NULLIF(@settle_seen, 0);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
+	return append(all, findHolder(l, ":group", "TRUE")+";\nSET @settle_word = IF(LAST_INSERT_ID() = "+markerSeen+", "+markerDuplicate+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
 }
 
 // RowReturning inserts a row and returns its id.
@@ -57,7 +58,7 @@ func (d dialect) newID(l *schema.Layout) string {
 	if !d.ReturnsID(l.Column(schema.RoleID)) {
 		return "NULL"
 	}
-	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s, %s), NULL, LAST_INSERT_ID())", markerDuplicate, markerConflict, markerFreed, markerExpired)
+	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s, %s, %s), NULL, LAST_INSERT_ID())", markerDuplicate, markerConflict, markerFreed, markerExpired, markerSeen)
 }
 
 // share takes shared locks. Only these spellings accept NOWAIT and SKIP LOCKED, and each server
@@ -101,8 +102,8 @@ func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 }
 
 // onceResult selects the result of the last INSERT from its marker.
-var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d WHEN %s THEN %d ELSE %d END",
-	markerDuplicate, schema.OnceThere, markerConflict, schema.OnceTaken, markerExpired, schema.OnceExpired, schema.OnceDone)
+var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d WHEN %s THEN %d WHEN %s THEN %d ELSE %d END",
+	markerDuplicate, schema.OnceThere, markerSeen, schema.OnceThere, markerConflict, schema.OnceTaken, markerExpired, schema.OnceExpired, schema.OnceDone)
 
 // sameKey returns the conditions that a row has exactly the key :unique, in any group and in the
 // group :group. They compare bytes, because a collation may ignore differences such as trailing
@@ -152,12 +153,12 @@ func keyedInsert(l *schema.Layout, row, hold *schema.Insertion, more string) []s
 		marker := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, loses, markerExpired, markerDuplicate, markerConflict)
 		holds := same + " AND NOT " + loses
 		byKey := fmt.Sprintf("(SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s)", markerDuplicate, l.Ref(), holds)
-		seen := fmt.Sprintf("(SELECT @settle_seen := LAST_INSERT_ID(%s) FROM %s WHERE :absent = 2 AND %s AND (%s) IS TRUE)",
-			markerDuplicate, schema.TableByID(l), hasID(l, "@settle_id"), holds)
+		seen := fmt.Sprintf("(SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 2 AND %s AND (%s) IS TRUE)",
+			markerSeen, schema.TableByID(l), hasID(l, "@settle_id"), holds)
 		all = []string{
-			fmt.Sprintf("SELECT LAST_INSERT_ID(0), (SELECT t.%s FROM %s AS t WHERE :absent = 2 AND %s) INTO @settle_seen, @settle_id", l.Q(schema.RoleID), l.Ref(), l.HasKey(":group")),
+			fmt.Sprintf("SELECT LAST_INSERT_ID(0), (SELECT t.%s FROM %s AS t WHERE :absent = 2 AND %s) INTO @settle_word, @settle_id", l.Q(schema.RoleID), l.Ref(), l.HasKey(":group")),
 			search.Select(fmt.Sprintf("FROM DUAL WHERE COALESCE(%s, %s) = 0", seen, byKey)),
-			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, NULL, %[1]s)", unique, marker, markerExpired)),
+			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, %s, %[1]s)", unique, marker, markerExpired, l.In(schema.RoleUnique, ":superseded"))),
 		}
 	} else {
 		until := l.Column(schema.RoleRetryAfter)

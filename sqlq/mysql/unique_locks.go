@@ -62,7 +62,7 @@ func lockHolder(l *schema.Layout, group, marker, free string) []string {
 // locking read then sets @settle_id. MariaDB would use no index for a search by LAST_INSERT_ID.
 func findUnseen(l *schema.Layout, lock string) string {
 	const unseen = "@settle_there AND NOT (@settle_word <=> " + markerDuplicate + ")"
-	return "SET @settle_there = (LAST_INSERT_ID() = " + markerDuplicate + ");\n" +
+	return "SET @settle_there = (LAST_INSERT_ID() IN (" + markerDuplicate + ", " + markerSeen + "));\n" +
 		onMariaDBIf(unseen, fmt.Sprintf("SELECT t.%s INTO @settle_id FROM %s AS t WHERE %s%s", l.Q(schema.RoleID), l.Ref(), keyIf(l, unseen, "NULL"), lock))
 }
 

@@ -3,8 +3,10 @@ package mysql
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -37,6 +39,8 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 	switch {
 	case form.Pin:
 		return j.query(meets("0"), byID(l)+" ON "+holder+share+ofHolders+" SKIP LOCKED")
+	case form.Current:
+		return j.query(meets("0"), j.byKey()+share+ofHolders)
 	case !form.Lock:
 		return j.query(meets("0"), j.byKey())
 	case form.NoWait:
@@ -49,8 +53,40 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 	return schema.JoinSets(set, j.compile(fmt.Sprintf("UPDATE %s STRAIGHT_JOIN %s SET %s WHERE %s", setRows, byID(l), form.Replace, holder), nil))
 }
 
+// CompileReservation implements schema.HolderFinder. An existing hold is inserted with its own id. The INSERT then
+// meets the primary key, which locks that row alone. Meeting the unique key would also lock a gap.
+func (d dialect) CompileReservation(l *schema.Layout, hold *schema.Insertion, _ string, holds []schema.Reservation) (*schema.Set, []schema.Reservation) {
+	id := l.Column(schema.RoleID)
+	if id.Default && (id.AutoIncrement || id.Kind != schema.KindInteger) {
+		hold.Add(l.Q(schema.RoleID), l.In(schema.RoleID, ":hold_id"))
+	}
+	// An INSERT that waits for a key blocks the gap before it. Before the first hold of a queue, that is the gap
+	// into which the other transaction is about to insert its messages, so the two would deadlock. One more
+	// expired hold, whose key sorts first, divides the gap. Later ones sort earlier, so that they avoid it too.
+	var all []schema.Reservation
+	divider := fmt.Sprintf(" %x%s", math.MaxInt64-time.Now().UnixMicro(), schema.NewID()[24:])
+	fits := l.Misfit(schema.RoleUnique, divider) == nil
+	divided := make(map[string]bool)
+	for _, h := range holds {
+		if fits && !h.Exists && !divided[h.Group] {
+			divided[h.Group] = true
+			all = append(all, schema.Reservation{Group: h.Group, Key: divider, ID: schema.GenerateID(id)})
+		}
+	}
+	return withOnKey(d.CompileSet(l, hold, schema.SetForm{}), l, ""), append(all, holds...)
+}
+
+// withOnKey makes an INSERT lock and keep the rows that it meets. first runs before it.
+func withOnKey(insert *schema.Set, l *schema.Layout, first string) *schema.Set {
+	return &schema.Set{Names: insert.Names, Steps: func(rows schema.SetRows) []driver.Step {
+		steps := insert.Steps(rows)
+		steps[0].SQL = first + steps[0].SQL + fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = %[1]s", l.Q(schema.RoleUnique))
+		return steps
+	}}
+}
+
 // compileKeyedSet is the set form of Once for keys that were free. Unless it is strict, it locks the holders that it
-// meets after all, and lists those rows in @settle_met. Failing would take back the earlier rows of the INSERT, and
+// meets after all, and reports those rows as missed. Failing would take back the earlier rows of the INSERT, and
 // a transaction that waits for one of them would then deadlock with the repetition.
 func (d dialect) compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	j := holderJoin{l, form.KeyIndex}
@@ -58,22 +94,21 @@ func (d dialect) compileKeyedSet(l *schema.Layout, row *schema.Insertion, form s
 	if form.Probe {
 		sets = append(sets, j.compile("SELECT 1 FROM "+setRows+" STRAIGHT_JOIN "+j.byKey()+share+ofHolders+" NOWAIT", drain))
 	}
-	counting := *row
-	onKey := ""
-	if key := l.Q(schema.RoleUnique); !form.Strict {
-		counting.Values = slices.Clone(row.Values)
-		value := &counting.Values[slices.Index(row.Columns, key)]
-		*value = "IF(@settle_row := @settle_row + 1, " + *value + ", NULL)"
-		onKey = fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF((@settle_met := CONCAT(@settle_met, ',', @settle_row)) IS NULL, NULL, %[1]s)", key)
+	insert := d.CompileSet(l, row, schema.SetForm{})
+	result := fmt.Sprintf("IF(t.%s IS NULL, %s, 1)", l.Q(schema.RoleID), failRow) // a trigger may have changed the key
+	switch {
+	case form.Strict:
+	case slices.Contains(row.Columns, l.Q(schema.RoleID)):
+		insert = withOnKey(insert, l, "")
+		result = "IF(" + hasID(l, ":id") + ", 1, 0)"
+	default:
+		// InnoDB reserves an id for each row of the INSERT, and gives them in order to the rows that it inserts.
+		// The id of a holder lies outside that range.
+		insert = withOnKey(insert, l, "DO LAST_INSERT_ID(0);\n")
+		result = fmt.Sprintf("IF(LAST_INSERT_ID() > 0 AND t.%s BETWEEN LAST_INSERT_ID() AND LAST_INSERT_ID() + (s.settle_n - 1) * @@auto_increment_increment, 1, 0)", l.Q(schema.RoleID))
 	}
-	insert := d.CompileSet(l, &counting, schema.SetForm{})
-	sets = append(sets, &schema.Set{Names: insert.Names, Steps: func(rows schema.SetRows) []driver.Step {
-		steps := insert.Steps(rows)
-		steps[0].SQL = "SET @settle_row = 0, @settle_met = '';\n" + steps[0].SQL + onKey
-		return steps
-	}})
-	if form.IDs || !form.Strict { // a trigger may have changed a row's id, or even its key
-		result := fmt.Sprintf("IF(FIND_IN_SET(s.settle_n, @settle_met), 0, IF(t.%s IS NULL, %s, 1))", l.Q(schema.RoleID), failRow)
+	sets = append(sets, insert)
+	if form.IDs || !form.Strict {
 		sets = append(sets, j.compile(j.selecting(result, j.byKey()), func(rows schema.SetRows, found driver.Rows) error {
 			report := rows.Report
 			rows.Report = func(row, result int, id any) {
@@ -163,7 +198,7 @@ func packRows(rows schema.SetRows, numbers []bool) any {
 // paramRoles has the column of each parameter that is not a duration or a priority.
 var paramRoles = map[string]schema.Role{
 	"id": schema.RoleID, "hold_id": schema.RoleID, "group": schema.RoleGroup, "unique": schema.RoleUnique,
-	"key": schema.RoleKey, "headers": schema.RoleHeaders, "payload": schema.RolePayload,
+	"key": schema.RoleKey, "headers": schema.RoleHeaders, "hold_headers": schema.RoleHeaders, "payload": schema.RolePayload,
 }
 
 // numberType returns the type of a parameter that is a number, or "".

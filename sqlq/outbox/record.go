@@ -60,12 +60,10 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 			return err
 		}
 	}
-	inRuns := t.takesKeys(all)
-	if inRuns {
-		if err := b.findHolders(ctx, tx, !impatient, t, all); err != nil {
-			b.invalidate() // the index may have been replaced
-			return err
-		}
+	plan, err := b.planKeys(ctx, tx, !impatient, t, all)
+	if err != nil {
+		b.invalidate() // the index may have been replaced
+		return b.explain("recording messages", err)
 	}
 	if impatient {
 		t.probe(all, true)
@@ -77,8 +75,9 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	if done {
 		return err
 	}
-	if inRuns {
-		done, failed, err = b.tryRuns(ctx, t, all, wake, b.db.Refuses, func(work func(driver.Execer) error) error { return database.WithinStages(ctx, b.db, tx, work) })
+	if plan.inRuns() {
+		err = database.WithinStages(ctx, b.db, tx, b.recordRuns(ctx, t, plan, wake))
+		done, failed, err = b.afterRuns(plan, err, b.db.Refuses(err))
 	}
 	var of []int
 	if !done && err == nil {
@@ -102,6 +101,9 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 			return b.record(ctx, tx, msgs, run+1)
 		}
 		return b.insertError(ctx, tx, err, of)
+	}
+	if plan != nil {
+		plan.table.Finish(true)
 	}
 	for _, a := range all {
 		// The error is not wrapped, because a caller may commit after a permanent error.
@@ -161,12 +163,15 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 // commitEach is like commit for messages that have unique keys or need separate statements. failed is the
 // group that it repeats, or nil.
 func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int, failed *fallback.Group) (err error) {
-	inRuns := t.takesKeys(all) && b.findHolders(ctx, database.Primary(b.db), false, t, all) == nil // the inserts report a lasting error
+	plan, lookup := b.planKeys(ctx, database.Primary(b.db), false, t, all)
+	if plan != nil {
+		plan.table.Tolerate(lookup)
+	}
 	keyed := t.probe(all, false)
 	done := false
-	if inRuns {
-		undone := func(err error) bool { return database.RepeatsInParts(ctx, b.db, err) }
-		done, failed, err = b.tryRuns(ctx, t, all, nil, undone, func(work func(driver.Execer) error) error { return database.InsertStages(ctx, b.db, work) })
+	if plan.inRuns() {
+		err = b.commitRuns(ctx, t, plan)
+		done, failed, err = b.afterRuns(plan, err, database.RepeatsInParts(ctx, b.db, err))
 	}
 	var of []int
 	if !done && err == nil {
@@ -186,6 +191,9 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, m
 		return b.insertError(ctx, b.db.DB, err, of)
 	}
 	b.Wake()
+	if plan != nil {
+		plan.table.Finish(true)
+	}
 	for _, a := range all {
 		if a.discarded = b.discardError(ctx, b.db.DB, t, a, run); settle.IsPermanent(a.discarded) && a.Key != "" {
 			a.discarded = errors.Join(a.discarded, b.explain("taking back its key", b.freeKey(ctx, t, a)))
@@ -237,10 +245,12 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*pendingIn
 		if m.Unique.For > 0 {
 			b.linkHold(t, *m, args)
 		}
+		a := &pendingInsert{index: i, Unique: m.Unique, args: args, texts: texts, resultAt: answer, found: schema.OnceDone}
 		if answer >= 0 {
-			texts = append(slices.Clip(texts), t.keyed.record)
+			a.texts = append(slices.Clip(texts), t.keyed.record)
+			a.key = newKeyRow(a)
 		}
-		all = append(all, &pendingInsert{index: i, Unique: m.Unique, args: args, texts: texts, resultAt: answer, found: schema.OnceDone})
+		all = append(all, a)
 	}
 	return all, nil
 }
@@ -248,7 +258,7 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*pendingIn
 // stepsOf returns the steps that record messages, and for each step the index of its message.
 func (b *Box) stepsOf(t *tables, all []*pendingInsert) (steps []driver.Step, of []int, err error) {
 	for _, a := range all {
-		for n := -1; n <= len(a.texts); n++ {
+		for n := -1; n <= len(a.texts) && !a.duplicate(); n++ {
 			s, err := b.stepOf(t, a, n)
 			if err != nil {
 				return nil, nil, err

@@ -6,59 +6,89 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle/internal/util/fallback"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/insert"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file records many messages of which some have unique keys. Each run of similar messages takes one set
 // statement for the side table, and then one for the records of the rows that it has inserted.
 
-// takesKeys reports whether the messages are recorded in runs.
-func (t *tables) takesKeys(all []*pendingInsert) bool {
-	return t.keyed != nil && t.sets != nil && t.sets.rules.Keys && len(all) >= schema.MinKeys && !t.sets.accepts(all)
+// newKeyRow returns the planner's view of a message with a unique key. The outbox has no sets for timed keys.
+func newKeyRow(a *pendingInsert) *insert.Row {
+	r := &insert.Row{Group: stateWaiting, Key: a.args["unique"].(string)}
+	if a.For > 0 {
+		r.Group, r.Kind, r.HoldID, r.NoLookup = schema.HoldGroup(stateWaiting), insert.Timed, a.args["hold_id"], true
+	}
+	return r
 }
 
-// findHolders marks the messages whose keys a set can take, and the duplicates that need no statement. If ex is a
-// caller's transaction, it pins their holders.
-func (b *Box) findHolders(ctx context.Context, ex driver.Execer, inTx bool, t *tables, all []*pendingInsert) error {
-	keys := make([]schema.StoredKey, len(all))
-	for i, a := range all {
-		if a.Key != "" && a.For == 0 {
-			keys[i] = schema.StoredKey{Group: stateWaiting, Key: a.args["unique"].(string)}
-			a.keyInSet = t.sets.rules.KeyIndex == ""
+// duplicate reports whether the plan has found that the message needs no statement.
+func (a *pendingInsert) duplicate() bool { return a.key != nil && a.key.Way == insert.Duplicate }
+
+// keyPlan is the plan of a call. It is nil for a single message, and for messages without a key.
+type keyPlan struct {
+	*insert.Plan
+	table database.KeyTable
+	all   []*pendingInsert
+}
+
+// planKeys plans messages with the holders that it finds on ex. inTx reports that ex is the application's transaction.
+func (b *Box) planKeys(ctx context.Context, ex driver.Execer, inTx bool, t *tables, all []*pendingInsert) (p *keyPlan, err error) {
+	var keys []*insert.Row
+	for _, a := range all {
+		if a.key != nil {
+			keys = append(keys, a.key)
 		}
 	}
-	form := schema.HolderForm{Condition: t.side.HoldsKey()}
-	if inTx {
-		form = schema.HolderForm{Condition: t.keyed.Pinned, Pin: true}
+	if len(all) == 1 || keys == nil {
+		return nil, nil
 	}
-	holders, err := t.side.FindHolders(ctx, ex, t.sets.rules, form, keys, func(i int) bool { return !all[i].keyInSet })
-	for i, holder := range holders {
-		a := all[i]
-		a.looked = holder.Free || holder.ID != nil
-		a.keyInSet = holder.Free
+	p = &keyPlan{all: all, table: database.KeyTable{
+		Operation: b.operation(ctx, "outbox record"), Layout: t.side, Ex: ex, InTx: inTx,
+		Hold: func() *schema.Insertion { return schema.HoldRow(t.side) },
+	}}
+	if t.sets != nil {
+		p.table.Rules = t.sets.rules
+	}
+	if p.table.Conditions[insert.Plain] = t.side.HoldsKey(); inTx {
+		p.table.Conditions[insert.Plain] = t.keyed.Pinned
+	}
+	p.Plan, err = p.table.Plan(ctx, keys)
+	p.arrange()
+	return p, err
+}
+
+// inRuns reports whether the messages are recorded in runs.
+func (p *keyPlan) inRuns() bool { return p != nil && p.Rules.Keys && len(p.all) >= schema.MinKeys }
+
+// arrange applies the plan to the messages, and returns those to send.
+func (p *keyPlan) arrange() []*pendingInsert {
+	send, duplicates := insert.Arrange(p.Plan, p.all, func(a **pendingInsert) *insert.Row { return (*a).key })
+	for _, a := range duplicates {
+		a.found = schema.OnceThere
+	}
+	for _, a := range send {
 		switch {
-		case holder.ID != nil:
-			a.found = schema.OnceThere
-			a.texts = nil
-		case holder.Free && inTx:
+		case a.key == nil:
+		case a.key.Way == insert.Free && p.InTx:
 			a.args["absent"] = int64(1)
+		case a.key.Repeated:
+			a.args["superseded"] = a.key.Key // see [schema.Layout.Once]
 		}
 	}
-	return b.explain("looking up unique keys", err)
+	return send
 }
 
 // errNewTrigger reports that the guard of a set statement has failed.
 var errNewTrigger = errors.New("a table has a new trigger or rule")
 
-// tryRuns records the messages, and runs the steps in last, in a transaction or savepoint that atomically provides.
-// It returns false without an error if that is undone, and the messages must be recorded one by one.
-func (b *Box) tryRuns(ctx context.Context, t *tables, all []*pendingInsert, last []driver.Step, undone func(error) bool,
-	atomically func(work func(driver.Execer) error) error,
-) (done bool, failed *fallback.Group, err error) {
-	all = slices.DeleteFunc(slices.Clone(all), func(a *pendingInsert) bool { return a.texts == nil })
-	err = atomically(func(tx driver.Execer) error {
-		for todo := all; len(todo) > 0; {
+// recordRuns returns the work that records the messages as planned, and then runs the steps in last.
+func (b *Box) recordRuns(ctx context.Context, t *tables, p *keyPlan, last []driver.Step) func(driver.Execer) error {
+	todo := p.arrange()
+	return func(tx driver.Execer) error {
+		for len(todo) > 0 {
 			n := t.sets.nextRun(todo)
 			if err := b.recordRun(ctx, tx, t, todo[:n]); err != nil {
 				return err
@@ -69,39 +99,58 @@ func (b *Box) tryRuns(ctx context.Context, t *tables, all []*pendingInsert, last
 			return nil
 		}
 		return tx.Batch(ctx, last)
-	})
+	}
+}
+
+// commitRuns records the messages in a transaction of its own, and follows the plan's answers to conflicts.
+func (b *Box) commitRuns(ctx context.Context, t *tables, p *keyPlan) error {
+	for {
+		repetition := false
+		err := database.InsertStages(ctx, b.db, func() func(driver.Execer) error {
+			if repetition {
+				p.table.Tolerate(p.Again())
+			}
+			repetition = true
+			return b.recordRuns(ctx, t, p, nil)
+		})
+		if err == nil || !database.RepeatsInParts(ctx, b.db, err) {
+			return err
+		}
+		retry, lookup := p.Retry()
+		p.table.Tolerate(lookup)
+		if !retry || !slices.ContainsFunc(p.all, func(a *pendingInsert) bool { return a.key != nil && a.key.Way == insert.Free }) {
+			return err
+		}
+	}
+}
+
+// afterRuns evaluates the result err of the runs. undone reports that they were rolled back and may be repeated.
+// It returns false without an error if the messages must be recorded one by one.
+func (b *Box) afterRuns(p *keyPlan, err error, undone bool) (done bool, failed *fallback.Group, _ error) {
 	switch {
 	case errors.Is(err, errNewTrigger):
 		b.invalidate()
-	case err == nil || !undone(err):
+	case err == nil || !undone:
 		return err == nil, nil, err
-	case t.sets.rules.KeyIndex == "" || !b.db.Refuses(err): // otherwise a key may have gained a holder
-		failed = b.operation(ctx, "outbox record").Failed(len(all), err)
+	case p.Rules.KeyIndex == "" || !b.db.Refuses(err): // otherwise a key may have gained a holder
+		failed = p.table.Failed(len(p.all), err)
 	}
-	reset(all)
+	reset(p.arrange())
 	return false, failed, nil
 }
 
-// nextRun returns how many of the first messages are recorded together. A repeated key starts a new run, which sees
-// the row that has the key.
+// nextRun returns how many of the first messages are recorded together.
 func (s *sets) nextRun(all []*pendingInsert) int {
-	seen := make(map[any]bool)
-	size := 0
-	for i, a := range all[:min(len(all), s.rules.Rows)] {
-		size += a.size()
-		if i > 0 && (size > s.rules.Bytes || a.keyInSet != all[0].keyInSet || (a.Key == "") != (all[0].Key == "") || a.keyInSet && seen[a.args["unique"]]) {
-			return i
-		}
-		if a.keyInSet {
-			seen[a.args["unique"]] = true
-		}
+	sameSet := func(r *insert.Row) bool { return r == nil }
+	if all[0].key != nil {
+		sameSet = insert.SameSet(all[0].key)
 	}
-	return min(len(all), s.rules.Rows)
+	return s.rules.SetLen(len(all), func(i int) (int, bool) { return all[i].size(), sameSet(all[i].key) })
 }
 
 func (b *Box) recordRun(ctx context.Context, tx driver.Execer, t *tables, run []*pendingInsert) error {
 	first := run[0]
-	if len(run) == 1 || first.Key != "" && !first.keyInSet {
+	if len(run) == 1 || first.key != nil && first.key.Way == insert.Single {
 		steps, _, err := b.stepsOf(t, run)
 		if err != nil {
 			return err
@@ -111,7 +160,7 @@ func (b *Box) recordRun(ctx context.Context, tx driver.Execer, t *tables, run []
 	reset(run)
 	side := t.sets.side
 	var steps []driver.Step
-	if first.keyInSet {
+	if first.key != nil {
 		probe, err := b.stepOf(t, first, -1)
 		if err != nil {
 			return err
@@ -120,8 +169,9 @@ func (b *Box) recordRun(ctx context.Context, tx driver.Execer, t *tables, run []
 			steps = append(steps, probe)
 		}
 		probes := probe.SQL != "" && t.sets.rules.KeyIndex != ""
+		strict := first.key.Way == insert.Free && (probes || !t.sets.rules.SkipsKeys(t.side, true))
 		side = b.db.Dialect.CompileSet(t.side, t.sets.sideRow.WithKey(t.side), schema.SetForm{
-			Keyed: true, Strict: probes, Probe: probes, Guard: t.sets.rules.Guard, KeyIndex: t.sets.rules.KeyIndex, Pin: first.guards[1],
+			Keyed: true, Strict: strict, Probe: probes, Guard: t.sets.rules.Guard, KeyIndex: t.sets.rules.KeyIndex, Pin: first.guards[1],
 		})
 	}
 	guarded := true

@@ -41,6 +41,7 @@ func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record,
 	if t.fragility != schema.Fragile { // no trigger, constraint or custom index can make a row wait
 		rules.LockTimeout = ""
 	}
+	rules.IDs = other.IDs
 	rules.Keys = other.Keys
 	rules.KeyIndex = other.KeyIndex
 	if rules.Guard != "" { // both statements insert, or neither does

@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/insert"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -66,15 +67,14 @@ type pendingInsert struct {
 	index int
 	settle.Unique
 	args      schema.Args
-	texts     []string  // its statements
-	resultAt  int       // the index of the statement that sets found; -1 without a key
-	guards    [2]string // run before and after the statements, unless empty
-	looked    bool      // see [Box.findHolders]; texts is nil for a duplicate
-	keyInSet  bool      // a set statement can insert its key
-	found     int       // see [schema.OnceDone]
-	noRecord  bool      // no record was inserted
-	noSideRow bool      // no side table row was inserted
-	discarded error     // see discardError
+	texts     []string    // its statements
+	resultAt  int         // the index of the statement that sets found; -1 without a key
+	guards    [2]string   // run before and after the statements, unless empty
+	key       *insert.Row // nil without a key
+	found     int         // see [schema.OnceDone]
+	noRecord  bool        // no record was inserted
+	noSideRow bool        // no side table row was inserted
+	discarded error       // see discardError
 }
 
 // discardError returns an error if the database silently discarded a message. The relay deletes a side
@@ -132,6 +132,7 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 	args["group"] = stateWaiting
 	args["unique"] = key
 	args["absent"] = int64(0)
+	args["superseded"] = nil
 	if u.For == 0 {
 		return t.keyed.waiting, nil
 	}
@@ -147,7 +148,7 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 func (t *tables) probe(all []*pendingInsert, impatient bool) (keyed bool) {
 	for _, a := range all {
 		switch {
-		case a.Key == "", a.texts == nil:
+		case a.Key == "", a.duplicate():
 			continue
 		case impatient && t.keyed.Lock == "": // the server limits the waits
 		case a.For > 0 && impatient:
@@ -166,11 +167,8 @@ func (t *tables) probe(all []*pendingInsert, impatient bool) (keyed bool) {
 func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert) error {
 	keys := make([]schema.WantedKey, len(all))
 	for i, a := range all {
-		keys[i].Key, _ = a.args["unique"].(string)
-		keys[i].Group = stateWaiting
-		if a.For > 0 {
-			keys[i].Group = schema.HoldGroup(stateWaiting)
-			keys[i].LocksHolder = true
+		if a.key != nil {
+			keys[i] = schema.WantedKey{StoredKey: a.key.StoredKey, LocksHolder: a.For > 0}
 		}
 	}
 	var rules schema.SetRules
@@ -192,7 +190,9 @@ func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, 
 // are not sent before it ends.
 func (b *Box) pin(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert) error {
 	var steps []driver.Step
-	all = slices.DeleteFunc(slices.Clone(all), func(a *pendingInsert) bool { return a.Key == "" || a.For > 0 || a.looked || t.keyed.Peek == "" })
+	all = slices.DeleteFunc(slices.Clone(all), func(a *pendingInsert) bool {
+		return a.Key == "" || a.For > 0 || a.duplicate() || a.key.Way == insert.Free || t.keyed.Peek == ""
+	})
 	for len(all) > 0 {
 		s, err := b.store.Step(t.keyed.Peek, all[0].args)
 		if err != nil {
@@ -242,7 +242,7 @@ func (b *Box) resultError(ctx context.Context, ex driver.Execer, t *tables, all 
 				continue
 			}
 		case a.found == schema.OnceTaken:
-			err = settle.Permanent(fmt.Errorf("%s: key %q: the column's collation makes it equal to an existing key, for example by ignoring trailing spaces", b.name, a.Key))
+			err = settle.Permanent(fmt.Errorf("%s: %w", b.name, schema.KeyConflict(a.Key, false)))
 		case a.found != schema.OnceDone && a.Tell:
 			err = fmt.Errorf("%s: key %q: %w", b.name, a.Key, settle.ErrDuplicate)
 		default:

@@ -169,6 +169,16 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 	}}
 }
 
+// CompileReservation implements schema.HolderFinder. ON CONFLICT locks a row even if it does not update it.
+func (dialect) CompileReservation(l *schema.Layout, hold *schema.Insertion, guard string, holds []schema.Reservation) (*schema.Set, []schema.Reservation) {
+	var p setParams
+	text := p.bind(hold.Select(""))
+	text += fmt.Sprintf(" FROM %s WHERE %s %s DO UPDATE SET %s = excluded.%[4]s WHERE false", p.rows(), guard, onKey(l), l.Q(schema.RoleRetryAfter))
+	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []driver.Step {
+		return []driver.Step{{SQL: text, Args: p.args(rows)}}
+	}}, holds
+}
+
 // The states of a set with keys.
 const (
 	setGuardFailed = -1

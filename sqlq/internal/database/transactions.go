@@ -106,10 +106,15 @@ func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []drive
 
 // InsertOn is like [Database.Insert], but runs on a variant of the pool Durable.
 func InsertOn(ctx context.Context, db *Database, on driver.DB, keyed bool, steps func() []driver.Step) error {
+	return db.awaitLocks(ctx, keyed, func() error { return db.Batch(ctx, on, steps) })
+}
+
+// awaitLocks runs a transaction that inserts messages, and repeats it as [Database.Insert] describes.
+func (db *Database) awaitLocks(ctx context.Context, keyed bool, attempt func() error) error {
 	server, ok := db.Dialect.(schema.Server)
 	retries := ok && (keyed || server.EndsWaits())
 	for try := 1; ; try++ {
-		err := db.awaitConnection(ctx, func() error { return db.Batch(ctx, on, steps) })
+		err := db.awaitConnection(ctx, attempt)
 		if class := Classify(db, err); !retries || class.Uncertain || !class.Locked {
 			return unconfirmed(err)
 		}
@@ -172,10 +177,12 @@ func WithinStages(ctx context.Context, db *Database, tx driver.Execer, work func
 	return db.undo(ctx, tx, err)
 }
 
-// InsertStages is like [WithinStages] in a durable transaction of its own. Unlike [Database.Insert], it does not retry
-// while another transaction holds a lock.
-func InsertStages(ctx context.Context, db *Database, work func(driver.Execer) error) error {
-	return unconfirmed(CommitLimited(ctx, db, work))
+// InsertStages is like [Database.Insert] for statements with unique keys that depend on the results of earlier ones.
+// It calls plan before each try, while it holds no connection.
+func InsertStages(ctx context.Context, db *Database, plan func() (work func(driver.Execer) error)) error {
+	return db.awaitLocks(ctx, true, func() error {
+		return RetryTx(ctx, db, func() error { return TransactLimited(ctx, db, db.Durable, plan()) })
+	})
 }
 
 // undo rolls back to the savepoint after err, and returns the error for the caller.

@@ -149,7 +149,14 @@ func TestEnqueue_BulkCallEqualsSingleCalls(t *testing.T) {
 							row[0] = ""
 							row[3] = holdToken.ReplaceAllString(row[3], "TOKEN")
 						}
-						return results, append(rows, rowsOf(t, b.Database, 1, "SELECT unique_key FROM jobs WHERE queue <> 'main' ORDER BY id")...)
+						for _, m := range call {
+							if m.Unique.For > 0 {
+								_, err := q.GetUniqueHold(t.Context(), m.Unique.Key)
+								require.True(t, err == nil || errors.Is(err, sqlq.ErrNotFound), "%v", err)
+								rows = append(rows, []string{m.Unique.Key, fmt.Sprint("held: ", err == nil)})
+							}
+						}
+						return results, rows
 					}
 					wantResults, wantRows := run(1)
 					results, rows := run(len(call))

@@ -1,18 +1,16 @@
 package schema
 
 import (
-	"context"
+	"cmp"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// This file finds the holders of many unique keys at a time. A key's holder is the row that has it. A publish
-// that knows them can use set statements for the free keys and for the waiting holders. Every other message
-// keeps its own statements.
-//
-// A holder can change after it was found. A set statement then fails, and its rows are repeated one by one.
-// Publishing only the changed keys afterwards would take their locks out of order, or need a second commit.
+// This file describes the statements for the holders of many unique keys. A key's holder is the row that has it.
+// Package insert decides which of them run.
 
 // HolderFinder is a dialect with set statements for holders. It is required for [SetRules].Keys.
 type HolderFinder interface {
@@ -20,6 +18,53 @@ type HolderFinder interface {
 	// order. It reports [OnceThere] if the holder meets the condition, and [SetMissed] otherwise. The id is
 	// nil if there is no holder.
 	CompileHolderSet(l *Layout, form HolderForm) *Set
+	// CompileReservation returns the statement that locks the hold of each row's key, in order, and inserts hold
+	// where there is none. It changes no existing hold. The dialect may add reservations that it needs.
+	CompileReservation(l *Layout, hold *Insertion, guard string, holds []Reservation) (*Set, []Reservation)
+}
+
+// Reservation is a hold to lock or to create.
+type Reservation struct {
+	StoredKey
+	ID     any  // nil if the database generates it
+	Exists bool // a lookup has found the hold with that id; only with a KeyIndex
+}
+
+// ReserveSteps returns the steps that lock holds in order. The holds that they create have expired, so they
+// keep no message out. Consumers delete those that no message renews.
+func (l *Layout) ReserveSteps(rules SetRules, hold *Insertion, holds []Reservation) (steps []driver.Step) {
+	set, holds := l.d.(HolderFinder).CompileReservation(l, hold, rules.Guard, holds)
+	getters := set.Getters()
+	for len(holds) > 0 {
+		values := make([]Values, rules.SetLen(len(holds), func(i int) (int, bool) { return RowOverhead + len(holds[i].Group) + len(holds[i].Key), true }))
+		for i, h := range holds[:len(values)] {
+			values[i].Unique = &UniqueKey{Group: h.Group, Key: h.Key, ID: h.ID, HoldFor: -time.Minute.Microseconds(), Headers: "{}"}
+		}
+		holds = holds[len(values):]
+		steps = append(steps, set.Steps(SetRows{
+			Len:    len(values),
+			Value:  func(row, param int) any { return getters[param](&values[row]) },
+			Report: func(int, int, any) {},
+		})...)
+	}
+	return steps
+}
+
+// HoldLasts returns the condition that a hold t has not expired.
+func (l *Layout) HoldLasts() string {
+	return fmt.Sprintf("t.%s > %s", l.Q(RoleRetryAfter), l.d.Now(l.Column(RoleRetryAfter)))
+}
+
+// RenewForm returns the form that gives expired holds the period and the owner of hold. It fails if a hold
+// lasts, or if guard would keep the messages from being inserted.
+func (l *Layout) RenewForm(hold *Insertion, guard string, noWait bool) HolderForm {
+	until := l.Q(RoleRetryAfter)
+	form := HolderForm{Lock: true, NoWait: noWait, Replace: until + " = " + hold.Values[slices.Index(hold.Columns, until)]}
+	form.Condition = fmt.Sprintf("NOT (%s) AND %s", l.HoldLasts(), cmp.Or(guard, "TRUE"))
+	if hold.Owner != "" {
+		form.Replace += ", " + hold.Owner + " = " + hold.OwnerValue()
+	}
+	return form
 }
 
 // HolderForm selects a variant of a statement for holders. With Lock or Pin, :hold_id is the id that a
@@ -31,6 +76,7 @@ type HolderForm struct {
 	NoWait    bool   // with Lock, fail like [KeyGuards].Lock if a holder is locked
 	Replace   string // with Lock, assignments for the holders
 	Pin       bool   // take a shared lock, and miss a holder that is locked; only with a KeyIndex
+	Current   bool   // read by key with a shared lock, past the snapshot; only with a KeyIndex
 }
 
 // ReadHolders reads the result of such a statement. Each row has a position from 0, the holder's id, and
@@ -56,45 +102,15 @@ func (r SetRows) ReadHolders(found driver.Rows) error {
 	return nil
 }
 
-// Holder is what [Layout.FindHolders] has found out about a key. The zero value is nothing.
+// Holder is what a lookup has found out about a key. The zero value is nothing.
 type Holder struct {
-	Free bool // no row has the key
-	ID   any  // of a holder that meets the condition
+	Free  bool // no row has the key
+	ID    any  // of a holder that meets the condition
+	Other any  // the id of a holder that does not
 }
 
 // MinKeys is the number of keys from which set statements make up for a search of their holders.
 const MinKeys = 8
-
-// FindHolders returns the holder of each key that is wanted, or nil if there are fewer than [MinKeys]. It
-// leaves out keys that occur twice, because the first message changes what the second finds. Only form.Pin
-// takes locks, and it waits for none.
-func (l *Layout) FindHolders(ctx context.Context, ex driver.Execer, rules SetRules, form HolderForm, keys []StoredKey, wanted func(i int) bool) ([]Holder, error) {
-	var todo []int
-	uses := make(map[StoredKey]int)
-	for i, key := range keys {
-		uses[key]++
-		if key.Key != "" && wanted(i) {
-			todo = append(todo, i)
-		}
-	}
-	if todo = slices.DeleteFunc(todo, func(i int) bool { return uses[keys[i]] > 1 }); len(todo) < MinKeys {
-		return nil, nil
-	}
-	holders := make([]Holder, len(keys))
-	find := func(pin bool) error {
-		form.Pin = pin
-		return ex.Batch(ctx, l.HolderSteps(rules, form, keys, todo, holders))
-	}
-	pins := form.Pin
-	err := find(false)
-	if todo = slices.DeleteFunc(todo, func(i int) bool { return holders[i].ID == nil }); err == nil && pins && len(todo) > 0 {
-		err = find(true)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return holders, nil
-}
 
 // HolderSteps returns the steps that visit the holders of the keys at some indexes, and update those in holders.
 func (l *Layout) HolderSteps(rules SetRules, form HolderForm, keys []StoredKey, indexes []int, holders []Holder) (steps []driver.Step) {
@@ -103,15 +119,15 @@ func (l *Layout) HolderSteps(rules SetRules, form HolderForm, keys []StoredKey, 
 	for part := range slices.Chunk(indexes, rules.Rows) {
 		values := make([]Args, len(part)) // a report overwrites the holder's id
 		for row, i := range part {
-			values[row] = Args{"group": keys[i].Group, "unique": keys[i].Key, "hold_id": holders[i].ID}
+			values[row] = Args{"group": keys[i].Group, "unique": keys[i].Key, "hold_id": cmp.Or(holders[i].ID, holders[i].Other)}
 		}
 		steps = append(steps, set.Steps(SetRows{
 			Len:   len(part),
 			Value: func(row, param int) any { return values[row][set.Names[param]] },
 			Report: func(row, result int, id any) {
-				holders[part[row]] = Holder{Free: id == nil && !form.Pin}
+				holders[part[row]] = Holder{Free: id == nil && !form.Pin, Other: id}
 				if result == OnceThere {
-					holders[part[row]].ID = id
+					holders[part[row]] = Holder{ID: id}
 				}
 			},
 		})...)

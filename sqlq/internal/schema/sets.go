@@ -20,7 +20,7 @@ type SetRules struct {
 	Guard string // a condition that the table discards no rows; empty if it never can
 	IDs   bool   // [SetForm.IDs] is supported
 	Keys  bool   // [SetForm.Keyed] and [HolderFinder] are supported
-	// KeyIndex names the index of unique keys, if a set may get only keys that [Layout.FindHolders] has found free.
+	// KeyIndex names the index of unique keys, if a set may get only keys that a lookup has found free.
 	KeyIndex string
 
 	Shares bool // unrelated callers may share a transaction
@@ -39,6 +39,26 @@ type SetRules struct {
 	// for the number of those tables that the transaction has locked for writing. A rollback releases
 	// the locks that it covers, so a new lock shows that a write was kept.
 	ChildLocks string
+}
+
+// SetLen returns how many of n rows go into the first statement. It is at least 1. row returns the size of
+// each row in turn, and whether the row can share a statement with the earlier ones.
+func (r SetRules) SetLen(n int, row func(i int) (size int, joins bool)) int {
+	n = min(n, r.Rows)
+	total := 0
+	for i := range n {
+		size, joins := row(i)
+		if total += size; !joins || total > r.Bytes {
+			return max(i, 1)
+		}
+	}
+	return n
+}
+
+// SkipsKeys reports whether a set for keys that were free can skip those that are taken after all, and need not be
+// [SetForm].Strict. It tells its own rows from the holders by their ids. withID reports that the rows bring theirs.
+func (r SetRules) SkipsKeys(l *Layout, withID bool) bool {
+	return r.KeyIndex != "" && r.IDs && (withID || l.Column(RoleID).AutoIncrement)
 }
 
 // RowOverhead is added to the size of a row's values, for its numbers and its SQL.

@@ -58,6 +58,19 @@ const (
 	OnceExpired = -4 // a row that meets [Layout.LosesKey] had the key; the same as no row
 )
 
+// KeyConflict returns the error for a message with the result [OnceTaken]. named reports that the caller has
+// chosen its row id.
+func KeyConflict(key string, named bool) error {
+	other := "the message conflicts with an existing row in a custom unique index"
+	if named {
+		other = "Message.ID or another unique value conflicts with an existing row"
+	}
+	if trimmed := strings.TrimRight(key, " "); trimmed != key {
+		return fmt.Errorf("key %q has a trailing space, which the column's collation may ignore, so that it equals %q; remove the space; otherwise %s", key, trimmed, other)
+	}
+	return fmt.Errorf("key %q: the column's collation makes it equal to an existing key, such as one with a trailing space, or %s", key, other)
+}
+
 // MaxOnce is how often the statements of [Dialect.Once] run without a result before the row counts
 // as discarded.
 const MaxOnce = 5
@@ -107,6 +120,10 @@ func HoldGroup(group string) string { return group + "/unique" }
 // They may also name :absent, which is 0 or a result of [KeyGuards].Peek. If timed is true,
 // a separate row :hold_id in :hold_group holds the key for :hold_for microseconds; see [HoldGroup].
 // It has that id even if it takes over an expired hold.
+//
+// Statements that find an expired message with the key may set its key to :superseded, and report
+// [OnceExpired]. That parameter is nil, or the key itself if a later message of the call has the key too.
+// The later message would otherwise find the key free, and be stored in place of the earlier one.
 func (l *Layout) Once(row *Insertion, timed bool) []string {
 	if timed {
 		hold := HoldRow(l)

@@ -1,0 +1,195 @@
+package insert
+
+import (
+	"slices"
+
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Table does the I/O of a plan.
+type Table interface {
+	// Find returns the holder of each row's key, and waits for no lock. The rows have one kind.
+	Find(rows []*Row) ([]schema.Holder, error)
+	// Reserve locks the holds of Timed rows in order, until the application's transaction ends. It creates an
+	// expired hold for a key that has none. It returns false if the table rejects that, and nothing has changed.
+	Reserve(rows []*Row) (bool, error)
+}
+
+// Options describe the table and the transaction of a call.
+type Options struct {
+	Rules schema.SetRules
+	// InTx is true in the application's transaction. That one waits for locks, and cannot release them to
+	// start again. A transaction of settle's own gives way to others, and is repeated.
+	InTx bool
+	// Fragile is true if a constraint or trigger may reject a row.
+	Fragile bool
+}
+
+// Plan assigns the ways of one call's rows. It is not safe for concurrent use.
+type Plan struct {
+	Options
+	table    Table
+	rows     []*Row
+	repeated map[schema.StoredKey]bool
+	reserved bool // the transaction has locked all holds
+	retries  int  // how often a set has failed
+	inOrder  bool // no row is sent after later ones
+}
+
+// maxRetries is how many failed sets a call answers with a new lookup.
+const maxRetries = 3
+
+// New plans rows, which are in the order of their messages. After an error, the rows that lack a lookup still
+// have valid ways.
+func New(table Table, opts Options, rows []*Row) (*Plan, error) {
+	p := &Plan{Options: opts, table: table, rows: rows, repeated: make(map[schema.StoredKey]bool)}
+	sets := opts.Rules.Keys && opts.Rules.Rows > 0
+	var holds []*Row
+	latest := make(map[schema.StoredKey]*Row, len(rows))
+	for _, r := range rows {
+		r.Shape, r.Holder, r.Repeated = Shape{Kind: r.Kind}, nil, false
+		if sets && r.Kind == Plain && opts.Rules.KeyIndex == "" {
+			r.Way = Unchecked
+		}
+		if earlier := latest[r.StoredKey]; earlier != nil {
+			earlier.Repeated = true
+			p.repeated[r.StoredKey] = true
+		} else if r.Kind == Timed {
+			holds = append(holds, r)
+		}
+		latest[r.StoredKey] = r
+	}
+	if !sets {
+		p.rows = nil
+		return p, nil
+	}
+	// The messages are inserted in the call's order. If each took its hold only then, two transactions with
+	// the same keys in different orders would deadlock.
+	if opts.InTx && len(holds) > 1 {
+		slices.SortFunc(holds, Compare)
+		var err error
+		if p.reserved, err = table.Reserve(holds); err != nil {
+			return p, err
+		}
+	}
+	return p, p.lookUp()
+}
+
+// lookUp finds the holders of each kind that has enough keys. It leaves out the keys that occur twice,
+// because the first message changes what the second finds.
+func (p *Plan) lookUp() error {
+	var byKind [Timed + 1][]*Row
+	for _, r := range p.rows {
+		if r.Way == Single && !r.NoLookup && !p.repeated[r.StoredKey] && (r.Kind != Timed || p.reserved || !p.InTx) {
+			byKind[r.Kind] = append(byKind[r.Kind], r)
+		}
+	}
+	for _, rows := range byKind {
+		if len(rows) < schema.MinKeys {
+			continue
+		}
+		holders, err := p.table.Find(rows)
+		if err != nil {
+			return err
+		}
+		for i, r := range rows {
+			r.Way, r.Holder = p.wayOf(r, holders[i])
+		}
+	}
+	return nil
+}
+
+// wayOf returns the way of a row whose key has the holder h, and the id that this way needs.
+func (p *Plan) wayOf(r *Row, h schema.Holder) (Way, any) {
+	switch {
+	case h.ID != nil && (r.Kind == Plain || r.Kind == Timed):
+		return Duplicate, h.ID
+	case h.ID != nil && r.Kind == Waiting && p.Fragile:
+		// A constraint may reject even the row of a duplicate, and only its own statement finds that out.
+		return Single, nil
+	case h.ID != nil:
+		return Lock, h.ID
+	case h.Other != nil && r.Kind == Timed:
+		return Renew, h.Other
+	case !h.Free:
+		return Single, nil
+	case p.InTx && p.Rules.KeyIndex != "" && (r.Kind == Timed || r.Kind != Plain && r.Ordered):
+		// Another transaction may take the key before the insert. On InnoDB, a set in the application's
+		// transaction then skips the row, and the row is sent again after the other rows.
+		//
+		// That is harmless for a plain key, because the row is then a duplicate. A waiting or replacing row
+		// may still be stored, so a later row with its Message.Key would overtake it. For a timed key, the
+		// set would skip only the hold, and would still insert the message.
+		return Single, nil
+	}
+	return Free, nil
+}
+
+// Again replaces the plan after its transaction has given way to another, which may have taken keys.
+func (p *Plan) Again() error {
+	p.inOrder = true
+	p.rows = slices.DeleteFunc(p.rows, func(r *Row) bool { return r.Way == Duplicate })
+	p.forget()
+	if p.retries > maxRetries {
+		return nil
+	}
+	return p.lookUp()
+}
+
+// Retry replaces the plan after the database has rejected a transaction of settle's own. It returns false
+// if no row relied on a lookup, so that the same statements would fail again.
+//
+// If a holder has changed, the new plan has sets again. Otherwise some row is at fault, and the rows get
+// statements of their own to find it.
+func (p *Plan) Retry() (bool, error) {
+	before := make(map[*Row]Row)
+	for _, r := range p.rows {
+		if r.Way >= Free {
+			before[r] = *r
+		}
+	}
+	if len(before) == 0 {
+		return false, nil
+	}
+	p.retries++
+	err := p.Again()
+	for r, old := range before {
+		if r.Way != old.Way || schema.MapKey(r.Holder) != schema.MapKey(old.Holder) {
+			return true, err
+		}
+	}
+	p.retries = maxRetries + 1
+	p.forget()
+	return true, err
+}
+
+func (p *Plan) forget() {
+	for _, r := range p.rows {
+		r.Forget()
+	}
+}
+
+// Arrange divides messages into those to send and the duplicates. of returns a message's row, or nil.
+//
+// The messages keep their order, with one exception. In the first transaction of settle's own, those with
+// waiting holders go last, so that a mix of new and waiting keys needs only two sets. They insert no rows.
+func Arrange[M any](p *Plan, msgs []M, of func(*M) *Row) (send, duplicates []M) {
+	var last []M
+	late := false
+	send = make([]M, 0, len(msgs))
+	for i := range msgs {
+		switch r := of(&msgs[i]); {
+		case r != nil && r.Way == Duplicate:
+			duplicates = append(duplicates, msgs[i])
+		case r != nil && r.Way == Lock && !r.Ordered && !p.InTx && !p.inOrder:
+			last = append(last, msgs[i])
+		default:
+			send = append(send, msgs[i])
+			late = len(last) > 0
+		}
+	}
+	for i := range last {
+		of(&last[i]).Late = late
+	}
+	return append(send, last...), duplicates
+}
