@@ -72,7 +72,7 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 			rows[i].probes = impatient && rows[i].Unique != nil
 		}
 		plan, err := q.planKeys(ctx, tx, !impatient, in, rows)
-		rows, duplicates := plan.arrange(rows)
+		rows, duplicates := arrange(plan, rows)
 		if err == nil && !impatient {
 			err = in.peek(ctx, tx, rows)
 		}
@@ -102,9 +102,7 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 			}
 		}
 		q.reportResults(ctx, tx, in, duplicates)
-		if plan != nil {
-			plan.table.Finish(allStored(rows))
-		}
+		plan.Finish(func() bool { return allStored(rows) })
 		return nil
 	})
 }

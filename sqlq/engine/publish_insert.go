@@ -18,7 +18,7 @@ import (
 )
 
 // commitRows inserts rows in a transaction of their own.
-func (q *Queue) commitRows(ctx context.Context, in *inserts, plan *keyPlan, todo []outgoing) error {
+func (q *Queue) commitRows(ctx context.Context, in *inserts, plan *database.KeyPlan, todo []outgoing) error {
 	if q.skipDuplicate(ctx, in, todo) {
 		return nil
 	}
@@ -37,7 +37,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, plan *keyPlan, todo
 				ctx := database.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name})
 				return database.InsertOn(ctx, q.db, q.poolFor(in, keyed), keyed, func() (steps []Step) {
 					if of != nil && plan != nil { // a repetition
-						plan.table.Tolerate(plan.Again())
+						plan.Again()
 						todo = q.withoutDuplicates(ctx, in, plan, todo)
 					}
 					steps, of, sets = in.insertions(q.db.Durable, todo)
@@ -46,12 +46,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, plan *keyPlan, todo
 			})
 		})
 		undone := err != nil && sets && database.RepeatsInParts(ctx, q.db, err)
-		if undone && plan != nil {
-			if retry, err := plan.Retry(); retry {
-				plan.table.Tolerate(err)
-				todo = q.withoutDuplicates(ctx, in, plan, todo)
-				continue
-			}
+		if undone && plan != nil && plan.Retry() {
+			todo = q.withoutDuplicates(ctx, in, plan, todo)
+			continue
 		}
 		bad, _ := errors.AsType[*driver.StepError](err)
 		noRow := bad == nil || bad.Index >= len(of) // the error names no row, as when the commit fails

@@ -29,14 +29,9 @@ func newKeyRow(o *outgoing) *insert.Row {
 
 func hasKey(o outgoing) bool { return o.key != nil }
 
-// keyPlan is the plan of a call. It is nil for a single message, and for messages without a key.
-type keyPlan struct {
-	*insert.Plan
-	table database.KeyTable
-}
-
 // planKeys plans rows with the holders that it finds on ex. inTx reports that ex is the application's transaction.
-func (q *Queue) planKeys(ctx context.Context, ex Execer, inTx bool, in *inserts, rows []outgoing) (p *keyPlan, err error) {
+// A single message needs no plan, and nor do messages without a key.
+func (q *Queue) planKeys(ctx context.Context, ex Execer, inTx bool, in *inserts, rows []outgoing) (*database.KeyPlan, error) {
 	if len(rows) == 1 || !slices.ContainsFunc(rows, hasKey) {
 		return nil, nil
 	}
@@ -50,20 +45,14 @@ func (q *Queue) planKeys(ctx context.Context, ex Execer, inTx bool, in *inserts,
 		later[rows[i].message.Key] = rows[i].message.Key != ""
 	}
 	slices.Reverse(keys)
-	p = &keyPlan{table: database.KeyTable{
-		Operation: q.inserting(ctx), Layout: in.layout, Ex: ex, Hold: in.holdRow,
+	return database.PlanKeys(ctx, database.KeyTable{
+		Operation: q.inserting(ctx), Layout: in.layout, Ex: ex, Waiting: in.waiting.holders, Pinned: in.guards.pinned, Hold: in.holdRow,
 		Rules: in.rules, InTx: inTx, Fragile: in.fragility == schema.Fragile,
-		Conditions: [...]string{in.layout.HoldsKey(), in.waiting.holders[0].Condition, in.waiting.holders[1].Condition},
-	}}
-	if inTx {
-		p.table.Conditions[insert.Plain] = in.guards.pinned
-	}
-	p.Plan, err = p.table.Plan(ctx, keys)
-	return p, err
+	}, keys)
 }
 
 // arrange returns the rows that the plan sends, in its order, and the duplicates with their results.
-func (p *keyPlan) arrange(rows []outgoing) (send, duplicates []outgoing) {
+func arrange(p *database.KeyPlan, rows []outgoing) (send, duplicates []outgoing) {
 	if p == nil {
 		return rows, nil
 	}
@@ -104,19 +93,15 @@ func forgetHolders(rows []outgoing) (changed bool) {
 
 // commit is the [sendFunc] that has a transaction of its own.
 func (q *Queue) commit(ctx context.Context, in *inserts, rows []outgoing) error {
-	plan, err := q.planKeys(ctx, database.Primary(q.db), false, in, rows)
-	if plan == nil {
-		return q.commitRows(ctx, in, nil, rows)
-	}
-	plan.table.Tolerate(err)
-	err = q.commitRows(ctx, in, plan, q.withoutDuplicates(ctx, in, plan, rows))
-	plan.table.Finish(err == nil && allStored(rows))
+	plan, _ := q.planKeys(ctx, database.Primary(q.db), false, in, rows) // Finish logs the error
+	err := q.commitRows(ctx, in, plan, q.withoutDuplicates(ctx, in, plan, rows))
+	plan.Finish(func() bool { return err == nil && allStored(rows) })
 	return err
 }
 
 // withoutDuplicates reports the duplicates that a plan has found outside a transaction, and returns the other rows.
-func (q *Queue) withoutDuplicates(ctx context.Context, in *inserts, plan *keyPlan, rows []outgoing) []outgoing {
-	rows, duplicates := plan.arrange(rows)
+func (q *Queue) withoutDuplicates(ctx context.Context, in *inserts, plan *database.KeyPlan, rows []outgoing) []outgoing {
+	rows, duplicates := arrange(plan, rows)
 	q.reportResults(ctx, q.db.DB, in, duplicates)
 	return rows
 }

@@ -75,9 +75,9 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	if done {
 		return err
 	}
-	if plan.inRuns() {
-		err = database.WithinStages(ctx, b.db, tx, b.recordRuns(ctx, t, plan, wake))
-		done, failed, err = b.afterRuns(plan, err, b.db.Refuses(err))
+	if inRuns(plan, all) {
+		err = database.WithinStages(ctx, b.db, tx, b.recordRuns(ctx, t, arrange(plan, all), wake))
+		done, failed, err = b.afterRuns(ctx, plan, all, err, b.db.Refuses(err))
 	}
 	var of []int
 	if !done && err == nil {
@@ -102,9 +102,7 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 		}
 		return b.insertError(ctx, tx, err, of)
 	}
-	if plan != nil {
-		plan.table.Finish(true)
-	}
+	plan.Finish(func() bool { return true })
 	for _, a := range all {
 		// The error is not wrapped, because a caller may commit after a permanent error.
 		if lost := b.discardError(ctx, tx, t, a, run); lost != nil {
@@ -163,15 +161,12 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 // commitEach is like commit for messages that have unique keys or need separate statements. failed is the
 // group that it repeats, or nil.
 func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int, failed *fallback.Group) (err error) {
-	plan, lookup := b.planKeys(ctx, database.Primary(b.db), false, t, all)
-	if plan != nil {
-		plan.table.Tolerate(lookup)
-	}
+	plan, _ := b.planKeys(ctx, database.Primary(b.db), false, t, all) // Finish logs the error
 	keyed := t.probe(all, false)
 	done := false
-	if plan.inRuns() {
-		err = b.commitRuns(ctx, t, plan)
-		done, failed, err = b.afterRuns(plan, err, database.RepeatsInParts(ctx, b.db, err))
+	if inRuns(plan, all) {
+		err = b.commitRuns(ctx, t, plan, all)
+		done, failed, err = b.afterRuns(ctx, plan, all, err, database.RepeatsInParts(ctx, b.db, err))
 	}
 	var of []int
 	if !done && err == nil {
@@ -191,9 +186,7 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, m
 		return b.insertError(ctx, b.db.DB, err, of)
 	}
 	b.Wake()
-	if plan != nil {
-		plan.table.Finish(true)
-	}
+	plan.Finish(func() bool { return true })
 	for _, a := range all {
 		if a.discarded = b.discardError(ctx, b.db.DB, t, a, run); settle.IsPermanent(a.discarded) && a.Key != "" {
 			a.discarded = errors.Join(a.discarded, b.explain("taking back its key", b.freeKey(ctx, t, a)))

@@ -27,15 +27,9 @@ func newKeyRow(a *pendingInsert) *insert.Row {
 // duplicate reports whether the plan has found that the message needs no statement.
 func (a *pendingInsert) duplicate() bool { return a.key != nil && a.key.Way == insert.Duplicate }
 
-// keyPlan is the plan of a call. It is nil for a single message, and for messages without a key.
-type keyPlan struct {
-	*insert.Plan
-	table database.KeyTable
-	all   []*pendingInsert
-}
-
 // planKeys plans messages with the holders that it finds on ex. inTx reports that ex is the application's transaction.
-func (b *Box) planKeys(ctx context.Context, ex driver.Execer, inTx bool, t *tables, all []*pendingInsert) (p *keyPlan, err error) {
+// A single message needs no plan, and nor do messages without a key.
+func (b *Box) planKeys(ctx context.Context, ex driver.Execer, inTx bool, t *tables, all []*pendingInsert) (*database.KeyPlan, error) {
 	var keys []*insert.Row
 	for _, a := range all {
 		if a.key != nil {
@@ -45,27 +39,26 @@ func (b *Box) planKeys(ctx context.Context, ex driver.Execer, inTx bool, t *tabl
 	if len(all) == 1 || keys == nil {
 		return nil, nil
 	}
-	p = &keyPlan{all: all, table: database.KeyTable{
-		Operation: b.operation(ctx, "outbox record"), Layout: t.side, Ex: ex, InTx: inTx,
+	table := database.KeyTable{
+		Operation: b.operation(ctx, "outbox record"), Layout: t.side, Ex: ex, InTx: inTx, Pinned: t.keyed.Pinned,
 		Hold: func() *schema.Insertion { return schema.HoldRow(t.side) },
-	}}
+	}
 	if t.sets != nil {
-		p.table.Rules = t.sets.rules
+		table.Rules = t.sets.rules
 	}
-	if p.table.Conditions[insert.Plain] = t.side.HoldsKey(); inTx {
-		p.table.Conditions[insert.Plain] = t.keyed.Pinned
-	}
-	p.Plan, err = p.table.Plan(ctx, keys)
-	p.arrange()
+	p, err := database.PlanKeys(ctx, table, keys)
+	arrange(p, all)
 	return p, err
 }
 
 // inRuns reports whether the messages are recorded in runs.
-func (p *keyPlan) inRuns() bool { return p != nil && p.Rules.Keys && len(p.all) >= schema.MinKeys }
+func inRuns(p *database.KeyPlan, all []*pendingInsert) bool {
+	return p != nil && p.Rules.Keys && len(all) >= schema.MinKeys
+}
 
 // arrange applies the plan to the messages, and returns those to send.
-func (p *keyPlan) arrange() []*pendingInsert {
-	send, duplicates := insert.Arrange(p.Plan, p.all, func(a **pendingInsert) *insert.Row { return (*a).key })
+func arrange(p *database.KeyPlan, all []*pendingInsert) []*pendingInsert {
+	send, duplicates := insert.Arrange(p.Plan, all, func(a **pendingInsert) *insert.Row { return (*a).key })
 	for _, a := range duplicates {
 		a.found = schema.OnceThere
 	}
@@ -84,9 +77,8 @@ func (p *keyPlan) arrange() []*pendingInsert {
 // errNewTrigger reports that the guard of a set statement has failed.
 var errNewTrigger = errors.New("a table has a new trigger or rule")
 
-// recordRuns returns the work that records the messages as planned, and then runs the steps in last.
-func (b *Box) recordRuns(ctx context.Context, t *tables, p *keyPlan, last []driver.Step) func(driver.Execer) error {
-	todo := p.arrange()
+// recordRuns returns the work that records the messages, and then runs the steps in last.
+func (b *Box) recordRuns(ctx context.Context, t *tables, todo []*pendingInsert, last []driver.Step) func(driver.Execer) error {
 	return func(tx driver.Execer) error {
 		for len(todo) > 0 {
 			n := t.sets.nextRun(todo)
@@ -103,22 +95,18 @@ func (b *Box) recordRuns(ctx context.Context, t *tables, p *keyPlan, last []driv
 }
 
 // commitRuns records the messages in a transaction of its own, and follows the plan's answers to conflicts.
-func (b *Box) commitRuns(ctx context.Context, t *tables, p *keyPlan) error {
+func (b *Box) commitRuns(ctx context.Context, t *tables, p *database.KeyPlan, all []*pendingInsert) error {
 	for {
 		repetition := false
 		err := database.InsertStages(ctx, b.db, func() func(driver.Execer) error {
 			if repetition {
-				p.table.Tolerate(p.Again())
+				p.Again()
 			}
 			repetition = true
-			return b.recordRuns(ctx, t, p, nil)
+			return b.recordRuns(ctx, t, arrange(p, all), nil)
 		})
-		if err == nil || !database.RepeatsInParts(ctx, b.db, err) {
-			return err
-		}
-		retry, lookup := p.Retry()
-		p.table.Tolerate(lookup)
-		if !retry || !slices.ContainsFunc(p.all, func(a *pendingInsert) bool { return a.key != nil && a.key.Way == insert.Free }) {
+		isFree := func(a *pendingInsert) bool { return a.key != nil && a.key.Way == insert.Free }
+		if err == nil || !database.RepeatsInParts(ctx, b.db, err) || !p.Retry() || !slices.ContainsFunc(all, isFree) {
 			return err
 		}
 	}
@@ -126,16 +114,16 @@ func (b *Box) commitRuns(ctx context.Context, t *tables, p *keyPlan) error {
 
 // afterRuns evaluates the result err of the runs. undone reports that they were rolled back and may be repeated.
 // It returns false without an error if the messages must be recorded one by one.
-func (b *Box) afterRuns(p *keyPlan, err error, undone bool) (done bool, failed *fallback.Group, _ error) {
+func (b *Box) afterRuns(ctx context.Context, p *database.KeyPlan, all []*pendingInsert, err error, undone bool) (done bool, failed *fallback.Group, _ error) {
 	switch {
 	case errors.Is(err, errNewTrigger):
 		b.invalidate()
 	case err == nil || !undone:
 		return err == nil, nil, err
 	case p.Rules.KeyIndex == "" || !b.db.Refuses(err): // otherwise a key may have gained a holder
-		failed = p.table.Failed(len(p.all), err)
+		failed = b.operation(ctx, "outbox record").Failed(len(all), err)
 	}
-	reset(p.arrange())
+	reset(arrange(p, all))
 	return false, failed, nil
 }
 

@@ -28,6 +28,9 @@ type Options struct {
 // Plan assigns the ways of one call's rows. It is not safe for concurrent use.
 type Plan struct {
 	Options
+	// Skipped is the error of a lookup that has failed. The rows that it concerns have the way Single.
+	Skipped error
+
 	table    Table
 	rows     []*Row
 	repeated map[schema.StoredKey]bool
@@ -39,8 +42,8 @@ type Plan struct {
 // maxRetries is how many failed sets a call answers with a new lookup.
 const maxRetries = 3
 
-// New plans rows, which are in the order of their messages. After an error, the rows that lack a lookup still
-// have valid ways.
+// New plans rows, which are in the order of their messages. The plan is valid even after an error,
+// which may have aborted the transaction that the table reads in.
 func New(table Table, opts Options, rows []*Row) (*Plan, error) {
 	p := &Plan{Options: opts, table: table, rows: rows, repeated: make(map[schema.StoredKey]bool)}
 	sets := opts.Rules.Keys && opts.Rules.Rows > 0
@@ -72,12 +75,13 @@ func New(table Table, opts Options, rows []*Row) (*Plan, error) {
 			return p, err
 		}
 	}
-	return p, p.lookUp()
+	p.lookUp()
+	return p, p.Skipped
 }
 
 // lookUp finds the holders of each kind that has enough keys. It leaves out the keys that occur twice,
 // because the first message changes what the second finds.
-func (p *Plan) lookUp() error {
+func (p *Plan) lookUp() {
 	var byKind [Timed + 1][]*Row
 	for _, r := range p.rows {
 		if r.Way == Single && !r.NoLookup && !p.repeated[r.StoredKey] && (r.Kind != Timed || p.reserved || !p.InTx) {
@@ -90,13 +94,13 @@ func (p *Plan) lookUp() error {
 		}
 		holders, err := p.table.Find(rows)
 		if err != nil {
-			return err
+			p.Skipped = err
+			return
 		}
 		for i, r := range rows {
 			r.Way, r.Holder = p.wayOf(r, holders[i])
 		}
 	}
-	return nil
 }
 
 // wayOf returns the way of a row whose key has the holder h, and the id that this way needs.
@@ -126,14 +130,13 @@ func (p *Plan) wayOf(r *Row, h schema.Holder) (Way, any) {
 }
 
 // Again replaces the plan after its transaction has given way to another, which may have taken keys.
-func (p *Plan) Again() error {
+func (p *Plan) Again() {
 	p.inOrder = true
 	p.rows = slices.DeleteFunc(p.rows, func(r *Row) bool { return r.Way == Duplicate })
 	p.forget()
-	if p.retries > maxRetries {
-		return nil
+	if p.retries <= maxRetries {
+		p.lookUp()
 	}
-	return p.lookUp()
 }
 
 // Retry replaces the plan after the database has rejected a transaction of settle's own. It returns false
@@ -141,7 +144,7 @@ func (p *Plan) Again() error {
 //
 // If a holder has changed, the new plan has sets again. Otherwise some row is at fault, and the rows get
 // statements of their own to find it.
-func (p *Plan) Retry() (bool, error) {
+func (p *Plan) Retry() bool {
 	before := make(map[*Row]Row)
 	for _, r := range p.rows {
 		if r.Way >= Free {
@@ -149,18 +152,18 @@ func (p *Plan) Retry() (bool, error) {
 		}
 	}
 	if len(before) == 0 {
-		return false, nil
+		return false
 	}
 	p.retries++
-	err := p.Again()
+	p.Again()
 	for r, old := range before {
 		if r.Way != old.Way || schema.MapKey(r.Holder) != schema.MapKey(old.Holder) {
-			return true, err
+			return true
 		}
 	}
 	p.retries = maxRetries + 1
 	p.forget()
-	return true, err
+	return true
 }
 
 func (p *Plan) forget() {

@@ -146,9 +146,7 @@ func (m *model) bulk(t *testing.T, opts Options, msgs []message, meanwhile func(
 		if statements += n; ok {
 			return duplicate, statements
 		}
-		retry, err := p.Retry()
-		require.NoError(t, err)
-		require.True(t, retry, "a plan without a lookup has failed")
+		require.True(t, p.Retry(), "a plan without a lookup has failed")
 	}
 }
 
@@ -249,10 +247,8 @@ func TestPlan_RetryGivesUpSetsIfNoHolderHasChanged(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, Free, rows[0].Way)
 	for _, want := range []bool{true, false} {
-		retry, err := p.Retry()
-		require.NoError(t, err)
-		require.NoError(t, p.Again())
-		assert.Equal(t, want, retry)
+		assert.Equal(t, want, p.Retry())
+		p.Again()
 		assert.Equal(t, Single, rows[0].Way)
 	}
 	assert.Equal(t, 2, table.lookups)

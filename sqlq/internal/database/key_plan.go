@@ -12,44 +12,60 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// KeyTable plans the unique keys of one call, and runs the statements that the plan asks for.
+// KeyTable describes the table of a call with unique keys, and runs the statements that its plan asks for.
 type KeyTable struct {
 	Operation
 	insert.Options
-	Layout *schema.Layout
-	Ex     driver.Execer
-	// Conditions has, for each kind of key, the condition that a holder t makes a message a duplicate.
-	// That for Timed is built in.
-	Conditions [insert.Timed]string
-	Hold       func() *schema.Insertion // returns the insertion of a hold
+	Layout  *schema.Layout
+	Ex      driver.Execer
+	Waiting [2]schema.HolderForm     // for the holders of Waiting and of Replacing keys
+	Pinned  string                   // see [schema.KeyGuards]
+	Hold    func() *schema.Insertion // returns the insertion of a hold
 
 	ctx     context.Context
-	rows    int
-	skipped error // see Tolerate
+	skipped error // why the table has rejected Reserve
 }
 
-// Plan returns the plan for rows. ctx also applies to the plan's later lookups.
-func (t *KeyTable) Plan(ctx context.Context, rows []*insert.Row) (*insert.Plan, error) {
-	t.ctx, t.rows = StatementContext(ctx, t.DB), len(rows)
-	return insert.New(t, t.Options, rows)
+// KeyPlan is an [insert.Plan] on a database. If a lookup fails outside a transaction, the rows get
+// statements of their own, and Finish logs the error.
+type KeyPlan struct {
+	*insert.Plan
+	table *KeyTable
+	rows  int
 }
 
-// Tolerate keeps an error of the plan, after which the rows are sent with statements of their own.
-func (t *KeyTable) Tolerate(err error) { t.skipped = cmp.Or(t.skipped, err) }
+// PlanKeys returns the plan for rows. ctx also applies to its later lookups. If t.Ex is a transaction,
+// an error may have aborted it.
+func PlanKeys(ctx context.Context, t KeyTable, rows []*insert.Row) (*KeyPlan, error) {
+	t.ctx = StatementContext(ctx, t.DB)
+	plan, err := insert.New(&t, t.Options, rows)
+	return &KeyPlan{Plan: plan, table: &t, rows: len(rows)}, err
+}
 
-// Finish logs a tolerated error if the rows were inserted nevertheless. Otherwise their own errors show the cause.
-func (t *KeyTable) Finish(inserted bool) {
-	if t.skipped != nil {
-		t.Failed(t.rows, t.skipped).Repeat(func() bool { return inserted })
+// Finish logs a failed lookup or reservation if inserted reports that the rows were stored nevertheless.
+// Otherwise their own errors show the cause. The plan may be nil.
+func (p *KeyPlan) Finish(inserted func() bool) {
+	if p == nil {
+		return
+	}
+	if err := cmp.Or(p.table.skipped, p.Skipped); err != nil {
+		p.table.Failed(p.rows, err).Repeat(inserted)
 	}
 }
 
 // Find implements [insert.Table].
 func (t *KeyTable) Find(rows []*insert.Row) ([]schema.Holder, error) {
 	kind := rows[0].Kind
-	form := schema.HolderForm{Condition: t.Layout.HoldLasts()}
-	if kind != insert.Timed {
-		form.Condition = t.Conditions[kind]
+	var form schema.HolderForm
+	switch {
+	case kind == insert.Timed:
+		form.Condition = t.Layout.HoldLasts()
+	case kind != insert.Plain:
+		form.Condition = t.Waiting[kind-insert.Waiting].Condition
+	case t.InTx:
+		form.Condition = t.Pinned
+	default:
+		form.Condition = t.Layout.HoldsKey()
 	}
 	holders, err := t.read(rows, form)
 	if err != nil || !t.InTx || t.Rules.KeyIndex == "" || kind == insert.Waiting || kind == insert.Replacing {
@@ -122,6 +138,6 @@ func (t *KeyTable) Reserve(rows []*insert.Row) (bool, error) {
 	case errors.Is(err, ErrTxAborted) || !Classify(t.DB, err).Recurs():
 		return false, fmt.Errorf("locking unique keys: %w", err)
 	}
-	t.Tolerate(err)
+	t.skipped = err
 	return false, nil
 }
