@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/util/outage"
 )
 
@@ -110,7 +111,7 @@ func newSession(sub *Subscription, c Consumer) *session {
 	sub.registerEvents(t.Events)
 	s := &session{sub: sub, consumer: c, traits: t, epoch: time.Now(), lost: make(chan struct{}), progress: make(chan struct{}, 1)}
 	s.sizer = newReceiveSizer(&t, &sub.reg)
-	s.ctx, s.cancel = newSessionContext(sub.values, s.epoch)
+	s.ctx, s.cancel = newSessionContext(hook.WithDraining(sub.values, &sub.draining), s.epoch)
 	s.receiveCtx, s.cancelReceive = context.WithCancel(sub.values)
 	if sub.gate != nil || sub.reg.MaxCrashes > 0 {
 		s.admitUntil(context.Background())

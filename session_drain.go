@@ -60,6 +60,7 @@ func (c *drainClock) start() context.Context {
 // drainWithoutSession stops the workers of a subscription that has no open session. Running
 // handlers may continue until the drain deadline. It returns the number of unfinished deliveries.
 func (sub *Subscription) drainWithoutSession(ctx context.Context, drain *drainClock) int {
+	sub.draining.Store(true)
 	releaseAll(sub.closeIntake())
 	workersDone := sub.workersDone()
 	if !waitDone(ctx, workersDone) && !waitDone(drain.start(), workersDone) {
@@ -74,6 +75,7 @@ func (sub *Subscription) drainWithoutSession(ctx context.Context, drain *drainCl
 // for holds that are due by then, releases the remaining deliveries and closes s. It returns the
 // number of unfinished deliveries.
 func (sub *Subscription) drain(s *session, drain *drainClock) int {
+	sub.draining.Store(true)
 	draining := drain.start()
 	end, _ := draining.Deadline()
 	if s.traits.Stranded != nil {

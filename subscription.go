@@ -58,6 +58,7 @@ type Subscription struct {
 	oldSessions  []*session
 	workers      []*worker
 	workerGroup  sync.WaitGroup
+	draining     atomic.Bool // the drain has begun
 	drainExpired atomic.Bool // the drain deadline has passed
 	// unfinished counts the deliveries whose handler or settlement the drain cut short.
 	unfinished atomic.Int64

@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/tableprefix"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
@@ -83,6 +84,7 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 	}
 	a.Base = newBase(c)
 	a.ownTable = a
+	workflow.Connect(a.Router, workflowHost[Q]{a})
 	if err := tableprefix.Check(c.TablePrefix); err != nil {
 		a.invalidPrefix = &settle.ConfigError{
 			Source: "app", Setting: "Config.TablePrefix", Reason: err.Error(),

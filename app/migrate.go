@@ -14,13 +14,14 @@ import (
 	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 var migrateBackoff = settle.Backoff{Base: 100 * time.Millisecond, Max: 2 * time.Second}
 
-// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches, and that of an
-// earlier call of [App.ScheduleStore]. more adds other tables, such as those of an outbox or an inbox.
+// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches, and those that
+// earlier calls of [App.ScheduleStore] and Router.Use need. more adds other tables, such as those of an outbox or an inbox.
 //
 // Replicas may call Migrate concurrently and while others run. After an interruption, call it again. If
 // the tables are current, it changes nothing.
@@ -69,6 +70,9 @@ func (a *App[Q]) Migrations() []sqlq.Migrations {
 	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
 	if a.table.Batch != "" {
 		all = append(all, a.batches.Migrations())
+	}
+	if children := batch.ChildrenOf(a.batches.Batches).Migrations(); children != nil {
+		all = append(all, children)
 	}
 	return all
 }

@@ -11,9 +11,10 @@ import (
 
 // consumed is a queue of the app's table that this process consumes.
 type consumed struct {
-	sub        *settle.Subscription
-	retention  settle.Service // nil if all jobs are kept
-	deadLetter string
+	sub         *settle.Subscription
+	retention   settle.Service // nil if all jobs are kept
+	deadLetter  string
+	maxAttempts int
 }
 
 // Queue returns the named queue, whose jobs Run passes to the handlers of Router. workers is how many
@@ -101,7 +102,7 @@ func (a *App[Q]) addQueue(q Q, workers int, timeout time.Duration, options []Opt
 	a.queuesMu.Lock()
 	_, exists := a.queues[name]
 	if !exists {
-		c := &consumed{sub: a.subscribe(s, handler, register), retention: retention(q, s), deadLetter: s.DeadLetter}
+		c := &consumed{sub: a.subscribe(s, handler, register), retention: retention(q, s), deadLetter: s.DeadLetter, maxAttempts: s.MaxAttempts}
 		if c.retention != nil {
 			a.Runtime.Add(c.retention)
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -26,13 +25,14 @@ var (
 // execution is the context of one call of a handler whose job has a record.
 type execution struct {
 	context.Context
-	router   *Router
-	policy   *policy
-	inTx     bool // the router has received a transaction
-	delivery *settle.Delivery
-	native   any                     // of the delivery
-	steps    atomic.Pointer[stepper] // nil until the first step
-	returned error                   // by a Work handler; a snooze has no cause
+	router     *Router
+	policy     *policy
+	inTx       bool // the router has received a transaction
+	startsOnce bool // its attempt limit is 1
+	delivery   *settle.Delivery
+	native     any                     // of the delivery
+	steps      atomic.Pointer[stepper] // nil until the first step
+	returned   error                   // by a Work handler; a snooze has no cause
 }
 
 type executionKey struct{}
@@ -44,6 +44,8 @@ func (x *execution) Value(key any) any {
 		return x
 	case deliveryKey:
 		return x.delivery
+	case branchKey: // a step of another job may have called the router
+		return nil
 	}
 	return x.Context.Value(key)
 }
@@ -69,36 +71,73 @@ func recorded(ctx context.Context, router *Router, p *policy, inTx bool, d *sett
 	return x.outcome(handle(x, d))
 }
 
-// outcome returns o, unless the handler has reached a [Sleep] that is not over. It returns a dead letter
-// after errNameRace, which the handler may have dropped and the next run would not detect.
+// outcome returns o, unless the handler's branch has stopped at a wait, or the handler has misused its steps.
 func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 	s := x.steps.Load()
-	if s == nil {
+	if s == nil || !s.loaded.Load() {
 		return x.boundSnooze(o, false)
 	}
 	s.mu.Lock()
-	stopped := s.stopped
-	sleeps := s.sleeps
-	sleeps.failures = slices.Clone(sleeps.failures) // an abandoned step may still change them
+	fatal, stopped, hasSteps := s.fatal, s.root.stopped, s.column.HasSteps()
 	s.mu.Unlock()
-	sleeps.resumeCancelled(cmp.Or(x.returned, o.Cause()))
+	failure := failureIn(cmp.Or(x.returned, o.Cause()))
 	switch {
-	case errors.Is(stopped, errNameRace):
-		return settle.DeadLetter(stopped)
-	case !sleeps.wake.IsZero():
-		return x.sleepOutcome(&sleeps, o)
-	case sleeps.interrupted && o.Action() != settle.ActionRetry && o.Action() != settle.ActionSnooze:
-		return settle.Snooze(0) // o would end the job without its sleep
+	case fatal != nil:
+		return settle.DeadLetter(fatal)
+	case stopped == nil:
+		return x.boundSnooze(o, hasSteps)
+	case failure == nil:
+		return s.waitOutcome()
+	case o.Action() == settle.ActionSnooze: // the handler has joined the failure with the error of a wait
+		return x.policy.errorOutcome(x.delivery, failure)
 	}
-	return x.boundSnooze(o, len(s.current().Entries) > 0)
+	return o
+}
+
+// waitOutcome returns the outcome of a job that waits, and logs the work that this postpones.
+func (s *stepper) waitOutcome() settle.Outcome {
+	s.mu.Lock()
+	wake, failed, postponed := s.wake, s.failed, s.postponed
+	if s.cutShort { // the next worker repeats the step that a shutdown has aborted
+		wake, failed = time.Now(), nil
+	}
+	s.mu.Unlock()
+	if failed != nil {
+		s.execution.delivery.Logger().Warn("job waits despite a failed step", "error", failed.err, "until", wake,
+			"hint", "the step runs again when the job continues; to fail the job, return the step's error")
+	}
+	if postponed != "" && time.Until(wake) > 0 {
+		s.execution.warnOnce("step postponed until a wait is over", "step", postponed,
+			"hint", "return the error of the wait; to run the step during the wait, use job.Parallel")
+	}
+	return settle.Snooze(max(time.Until(wake), 0))
+}
+
+// warnOnce logs a mistake in a handler's code once per router and job type.
+func (x *execution) warnOnce(message string, attrs ...any) {
+	if _, warned := x.router.warned.LoadOrStore([2]string{x.policy.name, message}, nil); !warned {
+		x.delivery.Logger().Warn(message, attrs...)
+	}
+}
+
+// run identifies this run among those of its job.
+func (x *execution) run() steplog.Run {
+	return steplog.Run{Attempt: x.delivery.Attempt, Snoozes: x.delivery.Snoozes}
 }
 
 // boundSnooze returns o, or a dead letter if o snoozes a job with a stored step past its expiry. The
 // runtime does not drop such a job, so nothing else would end its snoozes.
 func (x *execution) boundSnooze(o settle.Outcome, hasSteps bool) settle.Outcome {
-	expires := x.delivery.Expires
-	if o.Action() != settle.ActionSnooze || expires.IsZero() || o.Delay() < time.Until(expires) || !hasSteps && !steplog.Resumed(x.native) {
-		return o
+	if o.Action() == settle.ActionSnooze && x.expiresWithin(o.Delay()) && (hasSteps || steplog.Resumed(x.native)) {
+		return settle.DeadLetter(x.snoozedPastExpiry())
 	}
-	return settle.DeadLetter(fmt.Errorf("job %q has stored a step and snoozed past its expiry: %w", x.policy.name, settle.ErrExpired))
+	return o
+}
+
+func (x *execution) expiresWithin(d time.Duration) bool {
+	return !x.delivery.Expires.IsZero() && time.Until(x.delivery.Expires) <= d
+}
+
+func (x *execution) snoozedPastExpiry() error {
+	return fmt.Errorf("job %q has stored a step and snoozed past its expiry: %w", x.policy.name, settle.ErrExpired)
 }

@@ -42,8 +42,13 @@
 // A queue table that is created from sqlq.Jobs keeps a record of each job. A handler adds to it with
 // [SetResult] and [SetProgress], and any process reads the result with [Result] or [Wait].
 //
-// [Step], [StepTx], [Loop] and [Sleep] store the parts of a handler that have finished, so that they
-// are not repeated when the handler runs again.
+// [Type.Returns] declares a result that the compiler checks.
+//
+// # Workflows
+//
+// [Step], [StepTx] and [Loop] store the parts of a handler that have finished, so that they are not
+// repeated when the handler runs again. A job waits without a worker: for a time with [Sleep], for a
+// [Signal], and for child jobs with [Type.Call] and [Type.Map]. [Parallel] runs several of these concurrently.
 //
 // # Deploys
 //
@@ -55,7 +60,7 @@
 // # Terms in the source code
 //
 // The turn is the lock that lets one goroutine of a handler at a time read or write the job's stored
-// steps.
+// steps. branch.go defines branches and waits.
 package job
 
 import (
@@ -83,6 +88,14 @@ type Type[T any] struct {
 	decode      func(*settle.Delivery) (T, error)
 
 	successorWarnings throttle.Gate
+}
+
+// Definition is a [*Type] or a [*Returning] whose arguments are a T.
+type Definition[T any] interface {
+	Name() string
+	Message(args T, options ...Option) (settle.Message, error)
+	Decode(d *settle.Delivery) (T, error)
+	hook.HasDestination
 }
 
 // Codec converts the arguments of a job to and from a message body.

@@ -8,9 +8,9 @@ import "github.com/settlemq/settle/internal/format/steplog"
 
 // iteration returns the running iteration of the innermost loop that encloses c, or nil outside a loop.
 func (c *stepCall) iteration() *runningStep {
-	r := c.outer
+	r := c.outer()
 	for r != nil && r.entry.Kind != steplog.Loop {
-		r = r.call.outer
+		r = r.call.outer()
 	}
 	return r
 }
@@ -33,7 +33,7 @@ func (c *stepCall) beginTry() (retries bool) {
 	r.call.unfinished[c.name] = r.entry.Iterations
 	// If the previous iteration ran in an earlier attempt of the job, only the stored log knows of it. Begun
 	// has one iteration per name, the first that used the name, so a retry in a later one goes unnoticed.
-	return found && last == previous || s.log.Begun[c.name] == iterationScope(r.entry.Name, previous)
+	return found && last == previous || s.names.storedBegun[c.name] == iterationScope(r.entry.Name, previous)
 }
 
 // finishTry records that step c has finished. It does nothing if the loop has already left the iteration
@@ -46,9 +46,6 @@ func (c *stepCall) finishTry() {
 
 // warnOfNewKey logs the mistake once per router and job type.
 func (c *stepCall) warnOfNewKey() {
-	x := c.stepper.execution
-	if _, warned := x.router.warnedOfNewKey.LoadOrStore(x.policy.name, nil); !warned {
-		x.delivery.Logger().Warn("failed step gets a new idempotency key in the next loop iteration", "step", c.name,
-			"hint", "to retry a step with the same key, return its error, or call it in a plain for loop within one iteration")
-	}
+	c.stepper.execution.warnOnce("failed step gets a new idempotency key in the next loop iteration", "step", c.name,
+		"hint", "to retry a step with the same key, return its error, or call it in a plain for loop within one iteration")
 }

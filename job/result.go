@@ -36,8 +36,9 @@ func (e *EndedError) Error() string {
 
 // SetResult sets the result of the running job, which [Result] and [Wait] return. ctx must descend
 // from the context of a [Router]'s handler. The result is encoded as JSON immediately and stored
-// with the ack; after any other outcome it is discarded. A later call replaces it. Inside a [Step] or
-// [Loop], the latest result is also stored with its step, and set again by each run that skips the step.
+// with the ack; after any other outcome it is discarded. A later call replaces it. The result is also
+// stored with each [Step] or [Loop] that is running, and set again by each run that skips that step. For a
+// result that the compiler checks, use [Type.Returns].
 //
 // SetResult fails if the queue keeps no record ([ErrNoRecord]), or if the result cannot be encoded, loses
 // data ([ErrDataLoss]) or is too large ([ErrTooLarge]). The error is marked with [settle.Permanent],
@@ -49,7 +50,7 @@ func SetResult(ctx context.Context, result any) error {
 	}
 	encoded, err := jsonvalue.MarshalOneWay(result)
 	if err == nil {
-		err = x.setResult(ctx, encoded)
+		err = x.setResult(encoded)
 	}
 	if err != nil {
 		return settle.Permanent(fmt.Errorf("job: cannot store %T as the result: %w", result, err))
@@ -57,30 +58,21 @@ func SetResult(ctx context.Context, result any) error {
 	return nil
 }
 
-func (x *execution) setResult(ctx context.Context, encoded []byte) error {
-	s := x.steps.Load()
-	if s == nil {
-		return record.Of(x.native).SetResult(encoded)
+func (x *execution) setResult(encoded []byte) error {
+	if s := x.steps.Load(); s != nil {
+		return s.setResult(encoded)
 	}
-	goroutine, err := currentGoroutine()
-	if err != nil {
-		return err
-	}
-	s.mu.Lock()
-	within := s.enclosing(ctx, goroutine)
-	s.mu.Unlock()
-	return s.setResult(within, encoded)
+	return record.Of(x.native).SetResult(encoded)
 }
 
-// setResult sets the job's result from within a step's function, or from the handler if within is nil. All
-// enclosing steps store it, because a later run may skip any of them.
-func (s *stepper) setResult(within *runningStep, encoded []byte) error {
+// setResult sets the job's result. All running steps store it, because a later run may skip any of them.
+func (s *stepper) setResult(encoded []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := record.Of(s.execution.native).SetResult(encoded); err != nil {
 		return err
 	}
-	for r := within; r != nil; r = r.call.outer {
+	for r := range s.running {
 		r.result = encoded
 	}
 	return nil
@@ -129,20 +121,27 @@ func readResult[R any](ctx context.Context, queue sqlq.Queue, id string, get get
 		return result, errEmptyID
 	}
 	stored, err := storedResult(ctx, queue, id, get)
-	_, wantsNone := any(result).(struct{})
-	switch {
-	case err != nil, wantsNone:
-	case len(stored) == 0:
-		err = ErrNoResult
-	default:
-		if err = settle.Permanent(jsonvalue.CheckNumbers[R](stored)); err == nil {
-			result, err = decode[R](stored)
-		}
+	if err == nil {
+		result, err = decodeResult[R](stored)
 	}
 	if err != nil {
 		err = fmt.Errorf("job %s: %w", id, err)
 	}
 	return result, err
+}
+
+// decodeResult decodes the stored result of a job that has succeeded.
+func decodeResult[R any](stored []byte) (result R, err error) {
+	if _, wantsNone := any(result).(struct{}); wantsNone {
+		return result, nil
+	}
+	if len(stored) == 0 {
+		return result, ErrNoResult
+	}
+	if err := jsonvalue.CheckNumbers[R](stored); err != nil {
+		return result, settle.Permanent(err)
+	}
+	return decode[R](stored)
 }
 
 // storedResult returns the JSON result of a job that has succeeded, or why there is none.

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/workflow"
 )
 
 // route applies the settings of a type around its handler.
@@ -54,11 +55,16 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 	defer cancel()
 	var x *execution
 	o := recorded(ctx, router, r.policy, tx != nil, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-		x, _ = ctx.(*execution)
+		if x, _ = ctx.(*execution); x != nil && x.delivery == d {
+			x.startsOnce = once
+		}
 		return r.handle(ctx, tx, d)
 	})
 	if once && x != nil {
 		o = x.stopOutcome(o)
+	}
+	if router.hasChildren.Load() && d.Headers[workflow.ChildHeader] != nil {
+		router.hurry()
 	}
 	if errors.Is(o.Cause(), ErrNoRecord) { // a step would otherwise be retried silently
 		r.warnedOfRecord.Do(func() {

@@ -28,7 +28,11 @@ type Router struct {
 	routes  atomic.Pointer[map[string]*route]
 	unknown unknownTypes
 
-	warnedOfNewKey sync.Map // the names of the types whose retry in a loop was logged
+	link
+	awaited     sync.Map    // the [Awaitable] values of Use, by their key
+	hasChildren atomic.Bool // Use has received a job type
+
+	warned sync.Map // the types and messages of [execution.warnOnce]
 }
 
 // untypedPolicy is the policy of [Router].Untyped.

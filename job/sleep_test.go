@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,7 +26,7 @@ func finish(t *testing.T, work func(context.Context) error) time.Duration {
 	return time.Since(start).Round(time.Minute)
 }
 
-func TestSleep_DoesNotDelayOtherGoroutines(t *testing.T) {
+func TestSleep_DoesNotDelayOtherBranches(t *testing.T) {
 	for name, minute := range map[string]func(context.Context) error{
 		"sleep": func(ctx context.Context) error { return job.Sleep(ctx, "short", time.Minute) },
 		"step": func(ctx context.Context) error {
@@ -39,14 +38,12 @@ func TestSleep_DoesNotDelayOtherGoroutines(t *testing.T) {
 				start := time.Now()
 				var next time.Duration
 				total := finish(t, func(ctx context.Context) error {
-					long := make(chan error)
-					go func() { long <- job.Sleep(ctx, "long", time.Hour) }()
-					<-time.After(100 * time.Millisecond)
-					err := minute(ctx)
-					if err == nil {
-						next, err = job.Step(ctx, "next", constant(time.Since(start)))
-					}
-					return errors.Join(err, <-long)
+					return job.Parallel(ctx, sleeps("long", time.Hour), func(ctx context.Context) (err error) {
+						if err = minute(ctx); err == nil {
+							next, err = job.Step(ctx, "next", constant(time.Since(start)))
+						}
+						return err
+					})
 				})
 				assert.Equal(t, time.Minute, next.Round(time.Minute))
 				assert.Equal(t, time.Hour, total)
@@ -55,19 +52,16 @@ func TestSleep_DoesNotDelayOtherGoroutines(t *testing.T) {
 	}
 }
 
-// The goroutines start late, and every error is ignored.
-func TestSleep_OverlapsOnlyAcrossGoroutines(t *testing.T) {
+// The branches start late, and every error is ignored.
+func TestSleep_OverlapsOnlyAcrossBranches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		assert.Equal(t, 3*time.Hour, finish(t, func(ctx context.Context) error {
-			var wg sync.WaitGroup
+			var all []branch
 			for i := range 4 {
-				wg.Go(func() {
-					<-time.After(time.Duration(i) * time.Second)
-					_ = job.Sleep(ctx, fmt.Sprint("first ", i), time.Hour)
-					_ = job.Sleep(ctx, fmt.Sprint("second ", i), time.Hour)
-				})
+				both := inTurn(sleeps(fmt.Sprint("first ", i), time.Hour), sleeps(fmt.Sprint("second ", i), time.Hour))
+				all = append(all, after(time.Duration(i)*time.Second, replaced(both, nil)))
 			}
-			wg.Wait()
+			_ = job.Parallel(ctx, all...)
 			return job.Sleep(ctx, "third", time.Hour)
 		}))
 	})

@@ -16,7 +16,7 @@ import (
 
 var (
 	// ErrDuplicateStep reports that one run of a handler used a step's name twice, other than in
-	// different iterations of loops. Loops on different goroutines cannot share a name either.
+	// different iterations of loops. Concurrent loops cannot share a name either.
 	ErrDuplicateStep = errors.New("the name was already used in this run of the handler")
 
 	// ErrStepChanged reports that a stored step does not fit the code: its value does not decode, or
@@ -39,9 +39,12 @@ var (
 // whose R has been changed to struct{} then succeeds.
 //
 // Steps are matched by name, so their order may change. They may be nested and may run
-// concurrently. A name can be used again in the same run only after its step has failed. If
-// another goroutine has started the step, as a timeout helper does, a second call returns an
+// concurrently. A name can be used again in the same run only after its step has failed. While
+// the first call is still running, as after a timeout helper has abandoned it, a second call returns an
 // [ErrDuplicateStep] that is not permanent, so that the job is retried.
+//
+// While its worker shuts down, Step does not start fn. It returns the error of a wait that is already
+// due, so that another worker continues the job; see [Sleep].
 //
 // A failure is not stored, so a failed step runs again in the next run. To branch on a failure,
 // return it as part of the result.
@@ -70,7 +73,8 @@ func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) 
 // record, and counts towards [ErrTooLarge].
 //
 // A cursor without exported fields is a permanent error, and one of which JSON loses a part ends the loop
-// with [ErrDataLoss]. Loop stops when ctx ends. In other respects it is like [Step].
+// with [ErrDataLoss]. Loop stops when ctx ends. It must not overlap another call with the same context, so fn
+// must use the context that it receives; see [ErrOverlap]. In other respects Loop is like [Step].
 func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.Context, cursor C) (next C, more bool, err error)) (C, error) {
 	return iterate(ctx, name, steplog.Loop, start, runThenStore, func(ctx context.Context, _ any, cursor C) (C, bool, error) {
 		return fn(ctx, cursor)
@@ -87,11 +91,11 @@ func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.
 // IdempotencyKey panics outside a step's function, because an empty key would silently turn off the
 // deduplication that the caller relies on.
 func IdempotencyKey(ctx context.Context) string {
-	running, ok := ctx.Value(runningStepKey{}).(*runningStep)
-	if !ok {
+	b, _ := ctx.Value(branchKey{}).(*branch)
+	if b == nil || b.step == nil {
 		panic("job: IdempotencyKey was called outside a step; pass the context that the step's function receives")
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %s", running.seed, running.entry.Iterations, running.entry.Name))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %s", b.step.seed, b.step.entry.Iterations, b.step.entry.Name))
 	return hex.EncodeToString(sum[:16])
 }
 
@@ -129,7 +133,7 @@ func iterate[V any](ctx context.Context, name, kind string, value V, run stepRun
 		}
 	}
 	if c.entry.Result != nil {
-		if err := c.stepper.setResult(c.outer, c.entry.Result); err != nil {
+		if err := c.stepper.setResult(c.entry.Result); err != nil {
 			return value, stepError(name, settle.Permanent(err))
 		}
 	}

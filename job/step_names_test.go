@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -30,27 +30,18 @@ func remind(ctx context.Context, i int, pause time.Duration, keys *[]string) (in
 }
 
 func TestLoop_GivesEachIterationItsOwnNames(t *testing.T) {
-	for _, passed := range []string{"iteration's context", "handler's context"} {
-		t.Run(passed, func(t *testing.T) {
-			var keys []string
-			r := runnerOf(t, func(handler context.Context) error {
-				return errOf(job.Loop(handler, "mails", 0, func(ctx context.Context, i int) (int, bool, error) {
-					if passed == "handler's context" {
-						ctx = handler
-					}
-					return remind(ctx, i, time.Hour, &keys)
-				}))
-			})
-			for range 3 {
-				require.Equal(t, settle.ActionSnooze, r.Run().Action())
-				r.Advance(time.Hour)
-				r.InterruptAfter("send")
-			}
-			require.Equal(t, settle.Ack(), r.Run())
-			assert.Len(t, keys, 3)
-			assert.Equal(t, []string{"mails"}, r.Steps(), "a finished iteration leaves no entry")
-		})
+	var keys []string
+	r := runnerOf(t, func(ctx context.Context) error {
+		return errOf(job.Loop(ctx, "mails", 0, func(ctx context.Context, i int) (int, bool, error) { return remind(ctx, i, time.Hour, &keys) }))
+	})
+	for range 3 {
+		require.Equal(t, settle.ActionSnooze, r.Run().Action())
+		r.Advance(time.Hour)
+		r.InterruptAfter("send")
 	}
+	require.Equal(t, settle.Ack(), r.Run())
+	assert.Len(t, keys, 3)
+	assert.Equal(t, []string{"mails"}, r.Steps(), "a finished iteration leaves no entry")
 }
 
 // An earlier release has stored "send" without its iteration.
@@ -101,30 +92,26 @@ func TestStep_RejectsTheNestedNameOfAnotherStep(t *testing.T) {
 	}
 }
 
-// The goroutine that came first would get the key of "send". The job fails even though the handler
+// The function that came first would get the key of "send". The job fails even though the handler
 // ignores the error.
-func TestStep_RejectsANameThatGoroutinesRaceFor(t *testing.T) {
-	for _, branches := range [][]string{{"a", "b"}, {"no loop", "b"}, {"a", "no loop"}} {
-		var keys []string
-		r := runnerOf(t, func(ctx context.Context) error {
-			send := func(ctx context.Context, i int) (int, bool, error) { return remind(ctx, i, 0, &keys) }
-			for _, name := range branches {
-				var wg sync.WaitGroup
-				wg.Go(func() {
-					if name == "no loop" {
-						_, _, _ = send(ctx, 2)
-						return
-					}
-					_, _ = job.Loop(ctx, name, 2, send)
-				})
-				wg.Wait()
-			}
-			return nil
+func TestStep_RejectsANameThatConcurrentWorkRacesFor(t *testing.T) {
+	var sent int
+	send := inStep("send", func(context.Context) error { sent++; return nil })
+	later := func(b branch) branch { return after(time.Second, b) }
+	slow := func(name string, b branch) branch { return inStep(name, inTurn(b, after(time.Minute, returns(nil)))) }
+	for name, work := range map[string]branch{
+		"two loops":           inParallel(inLoop("a", send), later(inLoop("b", send))),
+		"a step, then a loop": inParallel(send, later(inLoop("b", send))),
+		"a loop, then a step": inParallel(inLoop("a", send), later(send)),
+		"goroutines":          onGoroutines(slow("first", inLoop("a", send)), later(slow("second", inLoop("b", send)))),
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			sent = 0
+			o := runnerOf(t, replaced(work, nil)).Run()
+			assert.Equal(t, settle.ActionDeadLetter, o.Action(), name)
+			assert.ErrorIs(t, o.Cause(), job.ErrDuplicateStep, name)
+			assert.Equal(t, 1, sent, name)
 		})
-		o := r.Run()
-		assert.Equal(t, settle.ActionDeadLetter, o.Action())
-		assert.ErrorIs(t, o.Cause(), job.ErrDuplicateStep)
-		assert.Len(t, keys, 1)
 	}
 }
 

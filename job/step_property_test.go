@@ -330,24 +330,24 @@ func (s *simulation) statement(ctx context.Context, n node, path string) (string
 	}
 }
 
-// branches runs each statement on a goroutine. They start in the opposite order after the fault.
+// branches runs the statements in parallel. They start in the opposite order after the fault.
 func (s *simulation) branches(ctx context.Context, body []node, path string) (string, error) {
 	results := make([]string, len(body))
-	errs := make([]error, len(body))
+	functions := make([]branch, len(body))
 	s.mu.Lock()
 	reversed := s.points >= s.faultAt && s.fault != ""
 	s.mu.Unlock()
-	var wg sync.WaitGroup
 	for i := range body {
-		wg.Go(func() {
+		functions[i] = func(ctx context.Context) (err error) {
 			if reversed == (i == 0) {
 				<-time.After(time.Millisecond)
 			}
-			results[i], errs[i] = s.sequence(ctx, body[i:i+1], path)
-		})
+			results[i], err = s.sequence(ctx, body[i:i+1], path)
+			return err
+		}
 	}
-	wg.Wait()
-	return strings.Join(results, ""), errors.Join(errs...)
+	err := job.Parallel(ctx, functions...)
+	return strings.Join(results, ""), err
 }
 
 func (s *simulation) effect(ctx context.Context, tx *simulatedTx, kind nodeKind, path string) error {
@@ -413,6 +413,7 @@ func (s *simulation) commit(column []byte) {
 
 func (s *simulation) Record() record.Writer    { return s }
 func (s *simulation) StepStore() steplog.Store { return s }
+func (s *simulation) Seed() string             { return "unused" }
 func (s *simulation) Retryable(err error) bool { return errors.Is(err, errOutage) }
 
 func (s *simulation) Load(context.Context) (column []byte, err error) {
@@ -420,11 +421,12 @@ func (s *simulation) Load(context.Context) (column []byte, err error) {
 	return column, err
 }
 
-func (s *simulation) Swap(_ context.Context, tx any, old string, column []byte) (head string, err error) {
+func (s *simulation) Swap(_ context.Context, tx any, next *steplog.Revision) (head string, err error) {
 	err = s.roundTrip(func() {
-		if head = steplog.Head(s.column); head != old {
+		if head = steplog.Head(s.column); head != next.Patch.OldHead {
 			return
 		}
+		column := next.Patch.Apply(slices.Clone(s.column))
 		head = steplog.Head(column)
 		if tx == nil {
 			s.commit(column)

@@ -28,27 +28,24 @@ func abandoning(b branch) branch {
 }
 
 func TestStep_RetriesTheJobAfterAnAbandonedCall(t *testing.T) {
-	for _, pause := range []time.Duration{0, time.Hour} { // the first call is running, or has finished
-		synctest.Test(t, func(t *testing.T) {
-			try := abandoning(charges(time.Minute, nil))
-			r := runnerOf(t, func(ctx context.Context) error {
-				if try(ctx) == nil {
-					return nil
-				}
-				<-time.After(pause)
-				return try(ctx)
-			})
-			o := r.Run()
-			assert.Equal(t, settle.ActionRetry, o.Action())
-			assert.ErrorContains(t, o.Cause(), "context.WithTimeout")
-			try = abandoning(charges(0, nil))
-			assert.Equal(t, settle.Ack(), r.Run())
+	synctest.Test(t, func(t *testing.T) {
+		try := abandoning(charges(time.Minute, nil))
+		r := runnerOf(t, func(ctx context.Context) error {
+			if try(ctx) == nil {
+				return nil
+			}
+			return try(ctx)
 		})
-	}
+		o := r.Run()
+		assert.Equal(t, settle.ActionRetry, o.Action())
+		assert.ErrorContains(t, o.Cause(), "context.WithTimeout")
+		try = abandoning(charges(0, nil))
+		assert.Equal(t, settle.Ack(), r.Run())
+	})
 }
 
 func TestStep_RejectsANameThatTwoGoroutinesKeepUsing(t *testing.T) {
-	r := runnerOf(t, group(charges(0, nil), charges(0, nil)))
+	r := runnerOf(t, onGoroutines(charges(0, nil), charges(0, nil)))
 	assert.ErrorIs(t, r.Run().Cause(), job.ErrDuplicateStep)
 	assert.Equal(t, settle.ActionDeadLetter, r.Run().Action())
 }

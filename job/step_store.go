@@ -2,8 +2,6 @@ package job
 
 import (
 	"context"
-	"crypto/rand"
-	"errors"
 	"fmt"
 	"time"
 
@@ -22,43 +20,45 @@ var errStepsReverted = fmt.Errorf("%w: the stored steps have changed, for exampl
 
 // load reads the column once.
 func (s *stepper) load(ctx context.Context) error {
-	if s.current().Seed != "" {
+	if s.loaded.Load() {
 		return nil
 	}
 	if err := s.takeTurn(ctx); err != nil {
 		return err
 	}
 	defer s.endTurn()
-	if err := ctxtime.Err(ctx); err != nil || s.current().Seed != "" {
+	if err := ctxtime.Err(ctx); err != nil || s.loaded.Load() {
 		return err
 	}
-	var column []byte
+	var stored []byte
 	err := s.retry(ctx, func(ctx context.Context) (err error) {
-		column, err = s.column.Load(ctx)
+		stored, err = s.queue.Load(ctx)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("reading the stored steps: %w", err)
 	}
-	log, err := steplog.Parse(column)
+	log, err := steplog.Parse(stored)
+	hasSeed := log.Seed != ""
+	if !hasSeed { // an early signal has created the column
+		log.Seed = s.queue.Seed()
+	}
+	var column *steplog.Column
+	if err == nil {
+		column, err = steplog.Open(stored, log)
+	}
 	if err != nil {
 		return settle.Permanent(fmt.Errorf("%w: %w; repair the column, or set it to NULL to run every step again", ErrStepChanged, err))
 	}
-	s.head = steplog.Head(column)
 	s.mu.Lock()
 	s.names = newStepNames(log)
-	s.log = log
+	s.column = column
 	s.mu.Unlock()
-	if log.Seed == "" {
-		return s.write(ctx, nil)
+	if !hasSeed {
+		err = s.write(ctx, nil)
 	}
-	return nil
-}
-
-func (s *stepper) current() steplog.Log {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.log
+	s.loaded.Store(err == nil)
+	return err
 }
 
 // takeTurn waits until the caller may use the column.
@@ -66,9 +66,11 @@ func (s *stepper) takeTurn(ctx context.Context) error {
 	select {
 	case s.turn <- struct{}{}:
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for another step of the job: %w", ctxtime.Err(ctx))
+		return fmt.Errorf("waiting for another step of the job; the function of StepTx must not call steps: %w", ctxtime.Err(ctx))
 	}
-	err := s.broken
+	s.mu.Lock()
+	err := s.unwritable
+	s.mu.Unlock()
 	if err != nil {
 		s.endTurn()
 	}
@@ -79,8 +81,8 @@ func (s *stepper) endTurn() { <-s.turn }
 
 // retry calls statement until the database answers, or ctx or the lease ends.
 func (s *stepper) retry(ctx context.Context, statement func(context.Context) error) error {
-	retry := statementRetry(s.outageLog(), s.column.Retryable)
-	if limiter, ok := s.column.(steplog.Limiter); ok {
+	retry := statementRetry(s.outageLog(), s.queue.Retryable)
+	if limiter, ok := s.queue.(steplog.Limiter); ok {
 		retry.Limit = limiter.Limit
 	}
 	return retry.Do(ctx, statement)
@@ -96,9 +98,9 @@ func (s *stepper) writeContext(ctx context.Context) (context.Context, context.Ca
 func (c *stepCall) storeOwner(ctx context.Context) error {
 	s := c.stepper
 	s.mu.Lock()
-	stored := s.log.Begun[c.name] != "" || s.names.retired[c.name] != "" || s.log.Index(c.name) >= 0
+	stored := s.names.storedBegun[c.name] != "" || s.names.retired[c.name] != "" || s.column.Index(c.name) >= 0
 	s.mu.Unlock()
-	if stored || c.entry.Scope == handlerScope && c.entry.Name == c.name {
+	if stored || !c.isContested() {
 		return nil
 	}
 	return s.store(ctx, nil)
@@ -115,23 +117,22 @@ func (s *stepper) store(ctx context.Context, entry *steplog.Entry) error {
 	return s.write(ctx, entry)
 }
 
-// revision is a version of the log that may not be stored yet.
+// revision is a version of the column that may not be stored yet.
 type revision struct {
-	log    steplog.Log
-	column []byte
-	closed []string // see stepNames.update
+	*steplog.Revision
+	change steplog.Change
+	closed []string // see stepNames.change
 }
 
-func (s *stepper) newRevision(entry *steplog.Entry) (revision, error) {
+// newRevision returns the revision with entry, which may be nil. The caller has the turn.
+func (s *stepper) newRevision(entry *steplog.Entry) (r revision, err error) {
 	s.mu.Lock()
-	log, closed := s.names.update(s.log, entry)
+	r.change, r.closed = s.names.change(s.column, entry)
 	s.mu.Unlock()
-	log.Revision = steplog.NewRevision()
-	if log.Seed == "" {
-		log.Seed = rand.Text()
+	if r.Revision, err = s.column.Prepare(r.change); err != nil {
+		return r, settle.Permanent(fmt.Errorf("the job's steps together: %w", err))
 	}
-	column, err := log.Encode()
-	return revision{log: log, column: column, closed: closed}, err
+	return r, nil
 }
 
 // write is like store for a caller that has the turn. If one of the unconfirmed revisions has
@@ -143,14 +144,14 @@ func (s *stepper) write(ctx context.Context, entry *steplog.Entry, unconfirmed .
 	}
 	var head string
 	err = s.retry(ctx, func(ctx context.Context) (err error) {
-		head, err = s.column.Swap(ctx, nil, s.head, next.column)
+		head, err = s.queue.Swap(ctx, nil, next.Revision)
 		return err
 	})
 	if err != nil {
 		return s.writeFailed(err)
 	}
 	for _, r := range append(unconfirmed, next) {
-		if head == steplog.Head(r.column) {
+		if head == r.Head() {
 			s.adopt(r)
 			return nil
 		}
@@ -160,22 +161,17 @@ func (s *stepper) write(ctx context.Context, entry *steplog.Entry, unconfirmed .
 
 // adopt records that r has committed. The caller has the turn.
 func (s *stepper) adopt(r revision) {
-	s.head = steplog.Head(r.column)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.log = r.log
-	s.names.close(r.closed)
+	s.column.Adopt(r.Revision)
+	s.names.adopt(r.change, r.closed)
 }
 
 // writeFailed ends all steps of this execution, because only the next one can read whether the write
 // committed. It returns the error for the step. The caller has the turn.
 func (s *stepper) writeFailed(err error) error {
-	if errors.Is(err, ErrTooLarge) { // nothing was sent
-		return settle.Permanent(fmt.Errorf("the job's steps together: %w", err))
-	}
-	s.broken = fmt.Errorf("an earlier step could not be stored: %w", err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stopped = s.broken
+	s.unwritable = fmt.Errorf("an earlier step could not be stored: %w", err)
 	return fmt.Errorf("storing it: %w", err)
 }

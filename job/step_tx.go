@@ -94,7 +94,7 @@ func tryTx[Tx any](ctx context.Context, s *stepper, db DB[Tx], work stepWork) (e
 	if err != nil {
 		// A driver also closes the connection when the context of a statement ends.
 		own := settle.IsPermanent(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
-		return entry, !own && s.column.Retryable(tx.Rollback()), err
+		return entry, !own && s.queue.Retryable(tx.Rollback()), err
 	}
 	lost, err = commitTx(ctx, s, tx, entry)
 	if err == nil {
@@ -112,18 +112,18 @@ func commitTx[Tx any](ctx context.Context, s *stepper, tx engine.HandlerTx[Tx], 
 	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
 	defer cancel()
 	if err := tx.Intact(limited); err != nil {
-		if !tx.Ended(err) && s.column.Retryable(tx.Rollback()) {
+		if !tx.Ended(err) && s.queue.Retryable(tx.Rollback()) {
 			return true, err
 		}
 		return false, s.writeFailed(fmt.Errorf("%w; the step's function must not end its transaction or ignore a failed statement", err))
 	}
-	head, err := s.column.Swap(limited, tx.Exec, s.head, next.column)
+	head, err := s.queue.Swap(limited, tx.Exec, next.Revision)
 	switch {
-	case s.column.Retryable(err):
+	case s.queue.Retryable(err):
 		return true, fmt.Errorf("storing it: %w", err)
 	case err != nil:
 		return false, s.writeFailed(err)
-	case head != steplog.Head(next.column):
+	case head != next.Head():
 		return false, s.writeFailed(errStepsReverted)
 	}
 	err = tx.Commit()
@@ -131,14 +131,14 @@ func commitTx[Tx any](ctx context.Context, s *stepper, tx engine.HandlerTx[Tx], 
 		s.adopt(next)
 		return false, nil
 	}
-	if !s.column.Retryable(err) {
+	if !s.queue.Retryable(err) {
 		return false, s.writeFailed(err)
 	}
 	// The commit may have succeeded, or still be running. A competing write waits for its row lock,
 	// and only one of the two can replace the current revision.
 	writing, stop := s.writeContext(ctx)
 	defer stop()
-	if err := s.write(writing, nil, next); err != nil || s.head == head {
+	if err := s.write(writing, nil, next); err != nil || s.column.Head() == head {
 		return false, err
 	}
 	return true, fmt.Errorf("committing it: %w", err)

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
@@ -18,37 +20,43 @@ import (
 // so the stepper reads it once and then writes its own copy.
 type stepper struct {
 	execution *execution
-	column    steplog.Store
+	queue     steplog.Store
 
 	turn   chan struct{} // holds a token while one goroutine reads or writes the column
-	head   string        // of the stored column; guarded by turn
-	broken error         // why log may differ from the column, or nil; guarded by turn
+	loaded atomic.Bool   // the column is read, and its seed is stored
 
-	mu      sync.Mutex  // guards the fields below, and the marked fields of stepCall
-	log     steplog.Log // as stored; its Seed is empty until it is loaded
+	mu      sync.Mutex      // guards the fields below, all branches, and the marked fields of stepCall
+	column  *steplog.Column // nil until it is loaded; changing it also takes the turn
 	names   stepNames
-	calls   map[*stepCall]bool           // those that have not returned
-	running map[goroutineID]*runningStep // the innermost function that each goroutine is in
-	stopped error                        // why no further step starts: a sleep, a failed write or errNameRace
-	sleeps  sleepState
+	root    branch                // of the handler
+	running map[*runningStep]bool // the functions of steps and loops that have not returned
+	clock   int                   // counts the beginnings and ends of calls
+	wake    time.Time             // the earliest end of a wait that has stopped a branch, or zero
+
+	fatal      error // a misuse that dead-letters the job, because the next run may not detect it
+	unwritable error // why the stored column may differ from this copy
+
+	failed    *stepCall // the latest step that has failed and not succeeded since, or nil
+	postponed string    // the name of the first call that a stopped branch has refused
+	cutShort  bool      // the handler's context was cancelled during a step, as in a shutdown
+	unstored  int       // the calls whose function has begun outside a transaction, and whose result is not stored
 }
 
-// stepCall is one call of Step, Loop, Sleep or a transactional variant.
+// stepCall is one call of a step, a loop, a wait or Parallel.
 type stepCall struct {
-	stepper   *stepper
-	name      string        // as the handler gave it
-	entry     steplog.Entry // its At is zero until it is stored
-	outer     *runningStep  // the function that made the call, or nil
-	goroutine goroutineID
+	stepper    *stepper
+	name       string        // as the handler gave it
+	entry      steplog.Entry // its At is zero until it is stored
+	branch     *branch       // that of the call's context
+	isParallel bool
 
 	// The following fields are guarded by the stepper's mutex.
-	children    int            // nested calls that have not returned
-	nested      []string       // the stored names of the finished steps in its current function
-	interrupted bool           // a nested call has returned the error of a sleep
-	unstored    bool           // its function has begun outside a transaction, and the result is not stored
-	cancellable bool           // of a sleep: cancelling its context ends it
-	cancelled   bool           // of a sleep: the handler has cancelled it
-	unfinished  map[string]int // of a loop: the last iteration in which each name began but did not finish
+	began, ended int            // by the stepper's clock; ended is 0 until the call returns
+	nested       []string       // the stored names of the finished steps in its current function
+	waits        bool           // it has stopped its branch
+	unstored     bool           // it is counted in stepper.unstored
+	err          error          // why it has failed
+	unfinished   map[string]int // of a loop: the last iteration in which each name began but did not finish
 }
 
 // runningStep is one run of a step's function, or one iteration of a loop.
@@ -57,12 +65,16 @@ type runningStep struct {
 	entry  steplog.Entry // as it was when the function began, without its values
 	seed   string
 	inTx   bool
-	result []byte // the job's result, if this step or loop has set it; guarded by the stepper's mutex
+	result []byte // the job's result, if it was set while the function ran; guarded by the stepper's mutex
 }
 
-type runningStepKey struct{}
+// outer returns the innermost function of a step or loop around the call, or nil.
+func (c *stepCall) outer() *runningStep { return c.branch.step }
 
-var errNested = settle.Permanent(errors.New("it is inside StepTx or LoopTx, whose rollback could not undo it; call it before or after that step"))
+var (
+	errNested         = settle.Permanent(errors.New("it is inside StepTx or LoopTx, whose rollback could not undo it; call it before or after that step"))
+	errFunctionExited = errors.New("its function panicked or exited its goroutine")
+)
 
 // stepperOf returns the loaded stepper of the execution that ctx descends from.
 func stepperOf(ctx context.Context) (*stepper, error) {
@@ -74,17 +86,11 @@ func stepperOf(ctx context.Context) (*stepper, error) {
 		return nil, settle.Permanent(steplog.ErrInTransaction)
 	}
 	if x.steps.Load() == nil {
-		column := x.native.(steplog.Source).StepStore()
-		if column == nil {
+		queue := x.native.(steplog.Source).StepStore()
+		if queue == nil {
 			return nil, fmt.Errorf("%w: its table has no Steps column; set Table.Steps, and apply the table's migrations", ErrNoRecord)
 		}
-		x.steps.CompareAndSwap(nil, &stepper{
-			execution: x,
-			column:    column,
-			turn:      make(chan struct{}, 1),
-			calls:     map[*stepCall]bool{},
-			running:   map[goroutineID]*runningStep{},
-		})
+		x.steps.CompareAndSwap(nil, &stepper{execution: x, queue: queue, turn: make(chan struct{}, 1), running: map[*runningStep]bool{}})
 	}
 	s := x.steps.Load()
 	return s, s.load(ctx)
@@ -92,147 +98,110 @@ func stepperOf(ctx context.Context) (*stepper, error) {
 
 // beginStep reserves a name and finds its entry. The caller must end the call.
 func beginStep(ctx context.Context, name, kind string) (*stepCall, error) {
-	c, err := newCall(ctx, name, kind)
-	if err != nil {
-		err = stepError(name, err)
-		noteFailure(ctx, nil, err)
-	}
-	return c, err
-}
-
-func newCall(ctx context.Context, name, kind string) (*stepCall, error) {
 	if name == "" || len(name) > maxName || !utf8.ValidString(name) {
-		return nil, settle.Permanent(fmt.Errorf("the name is invalid; use 1 to %d bytes of UTF-8 text", maxName))
+		return nil, stepError(name, settle.Permanent(fmt.Errorf("the name is invalid; use 1 to %d bytes of UTF-8 text", maxName)))
 	}
 	s, err := stepperOf(ctx)
 	if err != nil {
-		return nil, err
+		return nil, stepError(name, err)
 	}
-	goroutine, err := currentGoroutine()
-	if err != nil {
-		return nil, err
-	}
-	c := &stepCall{stepper: s, name: name, goroutine: goroutine}
+	c := &stepCall{stepper: s, name: name, branch: s.branchOf(ctx)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.outer = s.enclosing(ctx, goroutine)
-	if c.outer != nil && c.outer.inTx {
-		return nil, errNested
+	if err := s.enter(c, kind != steplog.Step); err != nil {
+		return nil, stepError(name, err)
 	}
-	if s.stopped != nil && (kind != steplog.Sleep || !s.sleeps.admits(c.goroutine)) {
-		c.interrupt()
-		return nil, s.stopped
-	}
-	if err := s.names.reserve(s.log, c, kind); err != nil {
+	if err := s.names.reserve(s.column, c, kind); err != nil {
+		s.leave(c)
 		if errors.Is(err, errNameRace) {
-			s.stopped = stepError(name, err)
-			c.interrupt()
+			s.fatal = stepError(name, err)
 		}
-		return nil, err
+		return nil, stepError(name, err)
 	}
-	s.calls[c] = true
-	if c.outer != nil {
-		c.outer.call.children++
-	}
-	s.sleeps.noteActivity(c.goroutine)
 	return c, nil
-}
-
-// enclosing returns the function that goroutine g is in, or nil. The caller holds the stepper's mutex.
-func (s *stepper) enclosing(ctx context.Context, g goroutineID) *runningStep {
-	// The goroutine comes first, because a function may pass on the handler's context instead of its own.
-	passed, _ := ctx.Value(runningStepKey{}).(*runningStep)
-	return cmp.Or(s.running[g], passed)
 }
 
 // end ends the call, which returns err. If the step has not finished, the handler may try it again.
 func (c *stepCall) end(ctx context.Context, finished bool, err error) {
-	if !finished {
-		noteFailure(ctx, c, cmp.Or(err, stepError(c.name, errStepPanicked)))
-	}
 	s := c.stepper
+	cutShort := !finished && errors.Is(s.execution.Err(), context.Canceled) && (errors.Is(ctx.Err(), context.Canceled) || errors.Is(err, context.Canceled))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.calls, c)
+	s.leave(c)
 	c.entry.Value, c.entry.Result = nil, nil // the stepper may keep c until the handler returns
-	s.sleeps.noteActivity(c.goroutine)
 	names := append(c.nested, c.entry.Name)
-	if !finished {
-		s.names.release(names)
-	}
-	if c.outer == nil {
+	if finished {
+		if s.failed != nil && s.failed.entry.Name == c.entry.Name {
+			s.failed = nil
+		}
+		if outer := c.outer(); outer != nil {
+			outer.call.nested = append(outer.call.nested, names...)
+			c.finishTry()
+		}
 		return
 	}
-	parent := c.outer.call
-	parent.children--
-	if finished {
-		parent.nested = append(parent.nested, names...)
-		c.finishTry()
+	s.names.release(s.column, names)
+	if !c.waits {
+		c.err = cmp.Or(err, stepError(c.name, errFunctionExited))
+		s.failed = c
+		s.cutShort = s.cutShort || cutShort
 	}
 }
 
 // proceed returns an error if the step's function must not start.
 func (c *stepCall) proceed(ctx context.Context) error {
-	ended := ctxtime.Err(ctx)
+	if err := ctxtime.Err(ctx); err != nil {
+		return err
+	}
 	s := c.stepper
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped != nil {
-		c.interrupt()
+	// A drain may abort a step, so another worker runs it instead. While a function is running, new steps may be
+	// its own, and refusing them would waste its work.
+	if len(s.running) == 0 && hook.IsDraining(s.execution) && s.mayRestart() {
+		return c.stopLocked("is left to the next worker", time.Now())
 	}
-	if ended != nil {
-		return ended
-	}
-	return s.stopped
+	return cmp.Or(s.fatal, s.unwritable)
 }
 
-// interrupt records that the call returns early because the stepper has stopped. The steps around it
-// are then unfinished, whatever their functions return. The caller holds the stepper's mutex.
-func (c *stepCall) interrupt() {
-	c.stepper.sleeps.noteStopped(c.goroutine)
-	for r := c.outer; r != nil; r = r.call.outer {
-		r.call.interrupted = true
-	}
-}
-
-// run calls fn as the step's function. It returns the job's result, if the step or loop has set it.
+// run calls fn as the step's function. It returns the job's result, if that was set while the step or loop ran.
 func (c *stepCall) run(ctx context.Context, inTx bool, fn func(context.Context) error) (result []byte, err error) {
 	s := c.stepper
 	s.mu.Lock()
-	running := &runningStep{call: c, entry: c.entry, seed: s.log.Seed, inTx: inTx, result: c.entry.Result}
+	running := &runningStep{call: c, entry: c.entry, seed: s.column.Seed(), inTx: inTx, result: c.entry.Result}
 	running.entry.Value, running.entry.Result = nil, nil
-	c.unstored = !inTx
-	before := s.running[c.goroutine]
-	s.running[c.goroutine] = running
+	s.running[running] = true
+	c.setUnstored(!inTx)
 	s.mu.Unlock()
+	inner := &branch{opener: c, step: running}
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if before == nil {
-			delete(s.running, c.goroutine)
-		} else {
-			s.running[c.goroutine] = before
-		}
-		if err == nil && c.interrupted {
-			err = s.stopped
-		}
+		delete(s.running, running)
+		err = c.join(inner, err)
 		result = running.result
 	}()
-	return nil, fn(context.WithValue(ctx, runningStepKey{}, running))
+	return nil, fn(context.WithValue(ctx, branchKey{}, inner))
 }
 
 // advance records that the result of the step's function is stored as entry.
 func (c *stepCall) advance(entry steplog.Entry) {
-	s := c.stepper
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	c.stepper.mu.Lock()
+	defer c.stepper.mu.Unlock()
 	c.entry = entry
-	c.unstored = false
-	s.sleeps.forgetFailures(c)
+	c.setUnstored(false)
 	if entry.Kind == steplog.Loop {
 		c.nested = nil
 	}
-	if !s.sleeps.wake.IsZero() { // the step outlasted a concurrent Sleep, and its successors are due
-		s.sleeps.wake = time.Now()
+}
+
+// setUnstored changes c.unstored. The caller holds the stepper's mutex.
+func (c *stepCall) setUnstored(unstored bool) {
+	switch {
+	case unstored && !c.unstored:
+		c.stepper.unstored++
+	case !unstored && c.unstored:
+		c.stepper.unstored--
 	}
+	c.unstored = unstored
 }

@@ -176,7 +176,7 @@ func TestSetResult_IsReplayedInOrder(t *testing.T) {
 		"with the handler's ctx": func(ctx context.Context) error {
 			return within("a", func(context.Context) error { return plain("yes")(ctx) })(ctx)
 		},
-		"on the step's goroutine": within("a", group(plain("yes"), nothing)),
+		"on the step's goroutine": within("a", onGoroutines(plain("yes"), nothing)),
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := runnerOf(t, inTurn(work, func(ctx context.Context) error { return job.Sleep(ctx, "last", time.Hour) }))

@@ -16,6 +16,9 @@ var (
 
 	// ErrInFlight reports that a message is in flight, and was therefore left unchanged.
 	ErrInFlight = errors.New("sqlq: message is in flight")
+
+	// ErrNotResumable reports that a job is neither dead nor cancelled, and was therefore left unchanged.
+	ErrNotResumable = errors.New("sqlq: only a dead or cancelled job can be resumed")
 )
 
 // State is the state of a message in its table.

@@ -8,5 +8,8 @@ func NewDestination(to func() string) Destination { return Destination{to} }
 
 func (d Destination) defaultTo() string { return d.to() }
 
+// HasDestination is a type that embeds a Destination.
+type HasDestination interface{ defaultTo() string }
+
 // DestinationOf returns the Message.To that the defaults of a job type set, or "".
-func DestinationOf(jobType interface{ defaultTo() string }) string { return jobType.defaultTo() }
+func DestinationOf(jobType HasDestination) string { return jobType.defaultTo() }

@@ -12,7 +12,8 @@
 //	outcome := jobtest.Run(t, router, SendEmail, Email{To: "a@example.com"})
 //	// outcome.Action() == settle.ActionAck
 //
-// A [Runner] interrupts and resumes a handler with durable steps, and shows its result and progress.
+// A [Runner] interrupts and resumes a handler with durable steps, and shows its result and progress. It also
+// sends signals, runs child jobs and skips time.
 //
 // The queue may be a queue table, an outbox's Publisher, the result of their In methods, or a queue of
 // package settlemem, which stands in for a broker. If the defaults of a type send its jobs to another
@@ -45,7 +46,7 @@ type Job[T any] struct {
 
 // Enqueued returns the unfinished jobs of a type in the queue, oldest first. Delayed jobs are
 // included. It fails the test if the queue cannot be read or a job cannot be decoded.
-func Enqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) []Job[T] {
+func Enqueued[T any](t testing.TB, queue settle.Publisher, typ job.Definition[T]) []Job[T] {
 	t.Helper()
 	jobs, _ := find(t, queue, typ)
 	return jobs
@@ -53,7 +54,7 @@ func Enqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) []J
 
 // RequireEnqueued returns the job of a type in the queue. It fails the test unless there is exactly
 // one.
-func RequireEnqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) Job[T] {
+func RequireEnqueued[T any](t testing.TB, queue settle.Publisher, typ job.Definition[T]) Job[T] {
 	t.Helper()
 	jobs, types := find(t, queue, typ)
 	if len(jobs) != 1 {
@@ -63,7 +64,7 @@ func RequireEnqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[
 }
 
 // RequireNotEnqueued fails the test if the queue has a job of the type.
-func RequireNotEnqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) {
+func RequireNotEnqueued[T any](t testing.TB, queue settle.Publisher, typ job.Definition[T]) {
 	t.Helper()
 	if jobs, _ := find(t, queue, typ); len(jobs) > 0 {
 		t.Fatalf("jobtest: found %d jobs of type %q, want none; the first has the arguments %+v", len(jobs), typ.Name(), jobs[0].Args)
@@ -71,7 +72,7 @@ func RequireNotEnqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Ty
 }
 
 // find returns the jobs of one type, and the number of jobs of each type.
-func find[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) (jobs []Job[T], types map[string]int) {
+func find[T any](t testing.TB, queue settle.Publisher, typ job.Definition[T]) (jobs []Job[T], types map[string]int) {
 	t.Helper()
 	all, err := pending(context.Background(), queue)
 	if err != nil {
@@ -96,7 +97,7 @@ func find[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) (jobs [
 }
 
 // requireNotRouted fails the test if the type's default destination has one of its jobs.
-func requireNotRouted[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) {
+func requireNotRouted[T any](t testing.TB, queue settle.Publisher, typ job.Definition[T]) {
 	t.Helper()
 	to := hook.DestinationOf(typ)
 	if to == "" {
@@ -163,12 +164,23 @@ func pending(ctx context.Context, queue any) (all []settle.Message, err error) {
 //
 // Header values have the types that a queue table delivers, such as int64 for an int. A value that a
 // table cannot store is unchanged. The delivery has no job record; use a [Runner] for that.
-func Delivery[T any](t testing.TB, typ *job.Type[T], args T, options ...job.Option) *settle.Delivery {
+func Delivery[T any](t testing.TB, typ job.Definition[T], args T, options ...job.Option) *settle.Delivery {
+	t.Helper()
+	return deliveryOf(asStored(messageOf(t, typ, args, options)))
+}
+
+func messageOf[T any](t testing.TB, typ job.Definition[T], args T, options []job.Option) settle.Message {
 	t.Helper()
 	m, err := typ.Message(args, options...)
 	if err != nil {
 		t.Fatalf("jobtest: %v", err)
 	}
+	return m
+}
+
+// asStored returns a copy of m as a queue table delivers it.
+func asStored(m settle.Message) settle.Message {
+	m.Body = slices.Clone(m.Body)
 	m.Headers = m.Headers.Clone()
 	for name, value := range m.Headers {
 		stored, _ := engine.EncodeHeaders(&settle.Message{Headers: settle.Headers{name: value}})
@@ -177,7 +189,7 @@ func Delivery[T any](t testing.TB, typ *job.Type[T], args T, options ...job.Opti
 			m.Headers[name] = decoded[name]
 		}
 	}
-	return deliveryOf(m)
+	return m
 }
 
 // Scheduled makes a job look like the run of a stored schedule, so that schedule.InstantOf returns name and at.
@@ -198,21 +210,21 @@ func deliveryOf(m settle.Message) *settle.Delivery {
 // Run encodes a job, passes it through the router, and returns the handler's outcome. The type's
 // timeout and backoff apply. Run fails the test if the router has no handler for the type. The
 // job has an empty record in memory, so the handler can set a result, report progress and run steps.
-func Run[T any](t testing.TB, router *job.Router, typ *job.Type[T], args T, options ...job.Option) settle.Outcome {
+func Run[T any](t testing.TB, router *job.Router, typ job.Definition[T], args T, options ...job.Option) settle.Outcome {
 	t.Helper()
 	requireRoute(t, router, typ.Name())
 	return router.Handler()(t.Context(), withRecord(Delivery(t, typ, args, options...)))
 }
 
 // RunTx is like [Run] for a handler that runs in tx. It neither commits nor rolls back.
-func RunTx[Tx, T any](t testing.TB, router *job.TxRouter[Tx], tx Tx, typ *job.Type[T], args T, options ...job.Option) settle.Outcome {
+func RunTx[Tx, T any](t testing.TB, router *job.TxRouter[Tx], tx Tx, typ job.Definition[T], args T, options ...job.Option) settle.Outcome {
 	t.Helper()
 	requireRoute(t, &router.Router, typ.Name())
 	return router.Handler()(t.Context(), tx, withRecord(Delivery(t, typ, args, options...)))
 }
 
 func withRecord(d *settle.Delivery) *settle.Delivery {
-	d.Native = new(memoryRecord)
+	d.Native = &memoryRecord{family: new(family)}
 	return d
 }
 

@@ -37,6 +37,7 @@ import (
 	"github.com/settlemq/settle/internal/util/throttle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -78,11 +79,14 @@ type Options struct {
 type Batches struct {
 	db      *engine.Database
 	jobs    *engine.Queue
+	admin   *admin.Queue // of jobs
 	options Options
 	invalid error                 // the validation error, returned by every call
 	cached  atomic.Pointer[store] // nil until first use
 
 	polled, examined *surveys // by the poll that finishes batches, and by all other checks
+
+	child childState
 
 	outageWarnings           throttle.Gate
 	postponeCheck, noteCheck outage.Check
@@ -94,6 +98,8 @@ type Batches struct {
 // New does no I/O, and invalid settings are reported by the first call. It panics if jobs is nil.
 func New(jobs Queue, o Options) *Batches {
 	bs := &Batches{db: jobs.Database(), jobs: engine.NewQueue(jobs.Database(), jobs.Table()), options: o}
+	bs.admin = admin.OfTable(bs.db, jobs.Table())
+	bs.child.hurry = make(chan struct{}, 1)
 	bs.polled = new(surveys)
 	bs.examined = new(surveys)
 	bs.options.DeadTable = schema.DeadName(o.DeadTable)

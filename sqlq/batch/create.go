@@ -23,6 +23,7 @@ type Option func(*definition, *store) error
 type definition struct {
 	name        string
 	parent      *Batch
+	parentJob   int64 // the job whose children the batch holds, or 0
 	notes       notes
 	completions []completion
 	messages    []settle.Message // of the completions
@@ -84,27 +85,27 @@ func StallAfter(idle time.Duration) Option {
 //   - A middleware used the context to change more than headers, for example to encrypt the body with
 //     a tenant's key. No middleware then sees the real publish.
 //   - A middleware rejects the job at the finish, for example because the context has no tenant.
-func OnFinish[T any](t *job.Type[T], args T, options ...job.Option) Option {
+func OnFinish[T any](t job.Definition[T], args T, options ...job.Option) Option {
 	return on(onFinish, t, args, options)
 }
 
 // OnSuccess is like [OnFinish], but only for a batch that finishes as [Succeeded].
-func OnSuccess[T any](t *job.Type[T], args T, options ...job.Option) Option {
+func OnSuccess[T any](t job.Definition[T], args T, options ...job.Option) Option {
 	return on(onSuccess, t, args, options)
 }
 
 // OnFailure is like [OnFinish], but only for a batch that finishes as [Failed] or [Cancelled]. It
 // also applies to [Unknown] if the batch has no [OnUnknown] job.
-func OnFailure[T any](t *job.Type[T], args T, options ...job.Option) Option {
+func OnFailure[T any](t job.Definition[T], args T, options ...job.Option) Option {
 	return on(onFailure, t, args, options)
 }
 
 // OnUnknown is like [OnFinish], but only for a batch that finishes as [Unknown].
-func OnUnknown[T any](t *job.Type[T], args T, options ...job.Option) Option {
+func OnUnknown[T any](t job.Definition[T], args T, options ...job.Option) Option {
 	return on(onUnknown, t, args, options)
 }
 
-func on[T any](trigger string, t *job.Type[T], args T, options []job.Option) Option {
+func on[T any](trigger string, t job.Definition[T], args T, options []job.Option) Option {
 	return func(d *definition, s *store) error {
 		m, err := t.Message(args, options...)
 		if err != nil {
@@ -192,11 +193,20 @@ func (s *store) create(ctx context.Context, tx engine.Execer, id string, d *defi
 	if err != nil {
 		return err
 	}
+	state := Open
+	if d.parentJob != 0 { // its members are added in this transaction
+		state = Closed
+		completions = []byte(schema.WakesParent)
+	}
 	args := schema.Args{"id": id, "parent": parent, "name": d.name, "dead": s.options.DeadTable, "completions": string(completions), "notes": d.notes.value()}
 	_, err = s.exec(ctx, tx, fmt.Sprintf("INSERT INTO %s (id, parent_id, name, state, created_at, dead_table, completions, counts) VALUES (:id, :parent, :name, '%s', %s, :dead, :completions, :notes)",
-		s.batches, Open, s.side.Clock()), args)
+		s.batches, state, s.side.Clock()), args)
 	if err != nil {
 		return err
 	}
-	return s.addPart(ctx, tx, id, "", guardKey, 0)
+	if err := s.addPart(ctx, tx, id, "", guardKey, 0); err != nil || d.parentJob == 0 {
+		return err
+	}
+	_, err = s.exec(ctx, tx, "INSERT INTO "+s.children+" (batch_id, job_id) VALUES (:id, :job)", schema.Args{"id": id, "job": d.parentJob})
+	return err
 }

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -19,7 +21,8 @@ import (
 //  1. It locks the guard. No transaction is then adding members, and no other process is finishing.
 //  2. It locks the batch's row against a cancellation, and the dead letters against a redrive.
 //  3. It counts the members, and stops if one is pending.
-//  4. It stores the state, deletes the guard and inserts the completion jobs.
+//  4. It stores the state, deletes the guard and inserts the completion jobs. A batch of child jobs wakes their
+//     parent instead, and does not finish while a worker holds that.
 //
 // It never waits for one of these locks. The next poll tries again.
 
@@ -80,6 +83,7 @@ func (s *store) tryFinish(ctx context.Context, c candidate) (done bool, err erro
 // has finished it.
 func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 	var jobs []completion
+	noting, wakeParent := s.db.Noting(ctx)
 	err = database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 		st, err := s.verdict(ctx, tx, id)
 		if done = st != nil; !done {
@@ -96,6 +100,12 @@ func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 		}
 		counts, _ := json.Marshal(st.Counts)
 		args := schema.Args{"id": id, "state": string(st.State), "at": now, "counts": string(counts), "completions": withoutContent(jobs)}
+		if stored == schema.WakesParent {
+			args["completions"] = stored
+			if err := s.wakeParent(noting, tx, id); err != nil {
+				return err
+			}
+		}
 		for _, text := range []string{"UPDATE " + s.batches + " SET state = :state, finished_at = :at, counts = :counts, completions = :completions WHERE id = :id", "DELETE FROM " + s.guard()} {
 			if _, err := s.exec(ctx, tx, text, args); err != nil {
 				return err
@@ -103,9 +113,13 @@ func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 		}
 		return s.enqueueCompletions(ctx, tx, jobs, st)
 	})
+	if errors.Is(err, sqlq.ErrInFlight) {
+		return false, nil
+	}
 	if err != nil || !done {
 		return false, err
 	}
+	wakeParent()
 	for _, c := range jobs {
 		s.jobs.WithQueue(cmp.Or(c.Prepared, &c).To).Wake()
 	}

@@ -43,7 +43,8 @@ func (at *purgePosition) purgeOld(ctx context.Context, s *store) (time.Duration,
 }
 
 // Purge deletes the batches that finished more than olderThan ago, and returns their number. It
-// keeps the children of unfinished batches, and deletes no jobs. The service calls it with
+// keeps the children of unfinished batches and the batches of child jobs whose parent exists, and deletes no jobs.
+// The service calls it with
 // Options.Keep.
 //
 // If a foreign key or trigger protects some batches, Purge deletes the others and returns the error.
@@ -76,8 +77,8 @@ func (s *store) purge(ctx context.Context, age time.Duration, at *purgePosition)
 // purgePage deletes up to purgeRows batches, and reports whether the purge should continue.
 func (s *store) purgePage(ctx context.Context, age time.Duration, at *purgePosition) (deleted int64, more bool, err error) {
 	const after = "b.finished_at >= :finished AND (b.finished_at > :finished OR b.id > :id)"
-	find := fmt.Sprintf("SELECT b.id, b.finished_at FROM %s AS b WHERE %s AND b.finished_at <= %s - :age AND NOT (%s) ORDER BY b.finished_at, b.id LIMIT %d",
-		s.batches, after, s.side.Clock(), exists(s.batches+" AS p WHERE p.id = b.parent_id AND p.finished_at IS NULL"), purgeRows)
+	find := fmt.Sprintf("SELECT b.id, b.finished_at FROM %s AS b WHERE %s AND b.finished_at <= %s - :age AND NOT (%s) AND NOT (%s) ORDER BY b.finished_at, b.id LIMIT %d",
+		s.batches, after, s.side.Clock(), exists(s.batches+" AS p WHERE p.id = b.parent_id AND p.finished_at IS NULL"), s.keptForParent(), purgeRows)
 	var ids []string
 	var last int64
 	search, end := at.begin(ctx, s)
@@ -113,22 +114,30 @@ func (s *store) purgePage(ctx context.Context, age time.Duration, at *purgePosit
 
 // deleteBatches deletes batches and their parts in one transaction.
 func (s *store) deleteBatches(ctx context.Context, ids []string) (deleted int64, err error) {
-	err = database.CommitLimited(ctx, s.db, func(tx driver.Execer) error {
-		deleted = 0
-		for _, id := range ids {
-			n, err := s.exec(ctx, tx, "DELETE FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id})
-			deleted += n
-			if err == nil {
-				_, err = s.exec(ctx, tx, "DELETE FROM "+s.parts+" WHERE batch_id = :id", schema.Args{"id": id})
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
+	err = database.CommitLimited(ctx, s.db, func(tx driver.Execer) (err error) {
+		deleted, err = s.deleteBatchesIn(ctx, tx, ids)
+		return err
 	})
 	if err != nil {
 		return 0, err
+	}
+	return deleted, nil
+}
+
+func (s *store) deleteBatchesIn(ctx context.Context, tx driver.Execer, ids []string) (deleted int64, err error) {
+	dependents := []string{s.parts}
+	if s.child.checked.Load() {
+		dependents = append(dependents, s.children)
+	}
+	for _, id := range ids {
+		n, err := s.exec(ctx, tx, "DELETE FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id})
+		deleted += n
+		for i := 0; err == nil && i < len(dependents); i++ {
+			_, err = s.exec(ctx, tx, "DELETE FROM "+dependents[i]+" WHERE batch_id = :id", schema.Args{"id": id})
+		}
+		if err != nil {
+			return 0, err
+		}
 	}
 	return deleted, nil
 }

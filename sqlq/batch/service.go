@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +26,9 @@ const (
 	// pollRest is the shortest pause after a poll, in multiples of its duration. It bounds the load
 	// that very many closed batches cause.
 	pollRest = 4
-	maxRest  = 5 * time.Second // the longest such pause, and the pause after a failure
+	// orphanRest is like pollRest for the search for the children of cancelled jobs.
+	orphanRest = 50
+	maxRest    = 5 * time.Second // the longest such pause, and the pause after a failure
 )
 
 var _ settle.Service = (*Batches)(nil)
@@ -37,7 +40,12 @@ var _ settle.Service = (*Batches)(nil)
 // [settle.Runtime.Ready]. Every 30 s, it reports [Batches.Stalled] to the runtime.
 func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	start, end := database.Admit(hook.SQLOnce(ctx), bs.db, admission.Chore, bs.Name(), callTimeout)
-	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
+	err := bs.run(start, bs.db.DB, "checking the tables", func(s *store) error {
+		if bs.child.used.Load() {
+			return s.checkChildrenTable(start)
+		}
+		return nil
+	})
 	end()
 	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient && ctx.Err() == nil {
 		return err
@@ -53,7 +61,11 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	for i, task := range [len(errs)]func(context.Context, *store) (pause time.Duration, err error){finishAll, cancelAll, purged.purgeOld} {
 		loops.Go(func() {
 			var failing outage.Memory
-			for pause := time.Duration(0); ctxtime.Sleep(ctx, pause); {
+			sleep := ctxtime.Sleep
+			if i == 0 {
+				sleep = bs.child.awaitPoll
+			}
+			for pause := time.Duration(0); sleep(ctx, pause); {
 				pause = min(2*bs.options.Every, maxRest) // if the tables cannot be read
 				err := bs.run(ctx, bs.db.DB, "maintaining batches", func(s *store) (err error) {
 					pause, err = task(ctx, s)
@@ -149,6 +161,10 @@ func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
 			pause = rest // its parent may be next
 		}
 	}
+	if err != nil { // a failure is not repeated any sooner
+		rest = pause
+	}
+	s.child.rest.Store(int64(rest))
 	return pause, err
 }
 
@@ -156,6 +172,13 @@ func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
 func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*callTimeout)
 	defer cancel()
+	pause := 2 * s.options.Every
+	var orphansErr error
+	if s.child.used.Load() {
+		began := time.Now()
+		orphansErr = s.cancelOrphans(ctx)
+		pause = max(pause, min(orphanRest*time.Since(began), maxRest))
+	}
 	poll, end := database.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
 	cancelling := fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling)
 	ids, err := s.ids(poll, cancelling, schema.Args{})
@@ -168,5 +191,5 @@ func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 			err = fmt.Errorf("cancelling batch %q: %w", id, failed)
 		}
 	}
-	return 2 * s.options.Every, err
+	return pause, cmp.Or(err, orphansErr)
 }

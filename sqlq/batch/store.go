@@ -18,6 +18,7 @@ type store struct {
 	*Batches
 	layout         *schema.Layout // of the job table
 	side           table.Table    // binds the parameters
+	children       string         // the quoted name of the table of children, which may not exist
 	batches, parts string         // the quoted names of the tables
 	hint           string         // follows the job table's alias, to force its index of batches
 	queues         sync.Map       // see [store.queue]
@@ -56,6 +57,7 @@ func (bs *Batches) open(ctx context.Context, ex driver.Execer) (*store, error) {
 		}
 	}
 	s := &store{Batches: bs, layout: l, side: tables[0].Table, batches: tables[0].Ref(), parts: tables[1].Ref()}
+	s.children = schema.QuotedName(bs.db.Dialect, l.Place(), schema.ChildrenTable(l.Name))
 	if name := bs.options.DeadTable; name != "" {
 		if _, err := schema.WithDeadTable(ctx, l, ex, name, bs.Name()); err != nil {
 			return nil, err

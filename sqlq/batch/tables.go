@@ -29,37 +29,52 @@ type sideTable struct {
 	create string
 }
 
-// tables returns both tables in the given schema. The UNIQUE constraints are there for their
-// indexes, which no other syntax creates with the table on every database.
-func (bs *Batches) tables(home string) [2]sideTable {
-	id := "text"
-	name := "text"
-	text := "text"
-	engine := ""
-	if bs.db.Dialect.Name() == "mysql" { // an index serves a join only if the collations match those of the job table
-		const charset = " CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
-		id = "VARCHAR(64)" + charset
-		name = "VARCHAR(255)" + charset
-		text = "LONGTEXT" + charset
-		engine = " ENGINE = InnoDB"
+// childrenVersion is the migration that creates the table of children.
+const childrenVersion = 24
+
+// columnTypes returns the types of an id, a name and a text.
+func (bs *Batches) columnTypes() (id, name, text string) {
+	if bs.db.Dialect.Name() != "mysql" {
+		return "text", "text", "text"
 	}
-	define := func(tableName string, lines ...string) sideTable {
-		t := table.Table{DB: bs.db, Schema: home, Name: tableName, Source: bs.Name(), Kind: "batch", Beside: bs.Table().Name}
-		for _, line := range lines {
-			if column, _, _ := strings.Cut(line, " "); column == strings.ToLower(column) {
-				t.Columns = append(t.Columns, column)
-			}
+	// An index serves a join only if the collations match those of the job table.
+	const charset = " CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
+	return "VARCHAR(64)" + charset, "VARCHAR(255)" + charset, "LONGTEXT" + charset
+}
+
+// defineTable returns a table in the given schema. Its UNIQUE constraints are there for their indexes, which no other
+// syntax creates with the table on every database.
+func (bs *Batches) defineTable(home, name string, lines ...string) sideTable {
+	t := table.Table{DB: bs.db, Schema: home, Name: name, Source: bs.Name(), Kind: "batch", Beside: bs.Table().Name}
+	for _, line := range lines {
+		if column, _, _ := strings.Cut(line, " "); column == strings.ToLower(column) {
+			t.Columns = append(t.Columns, column)
 		}
-		return sideTable{t, fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (\n    %s\n)%s", t.Ref(), strings.Join(lines, ",\n    "), engine)}
 	}
+	create := fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (\n    %s\n)", t.Ref(), strings.Join(lines, ",\n    "))
+	if bs.db.Dialect.Name() == "mysql" {
+		create += " ENGINE = InnoDB"
+	}
+	return sideTable{t, create}
+}
+
+// tables returns both tables in the given schema.
+func (bs *Batches) tables(home string) [2]sideTable {
+	id, name, text := bs.columnTypes()
 	batches, parts := schema.BatchTables(bs.Table().Name)
 	return [...]sideTable{
-		define(batches, "id "+id+" NOT NULL PRIMARY KEY", "parent_id "+id, "name "+name+" NOT NULL", "state "+id+" NOT NULL",
+		bs.defineTable(home, batches, "id "+id+" NOT NULL PRIMARY KEY", "parent_id "+id, "name "+name+" NOT NULL", "state "+id+" NOT NULL",
 			"created_at bigint NOT NULL", "finished_at bigint", "dead_table "+name+" NOT NULL", "completions "+text+" NOT NULL", "counts "+text,
 			"UNIQUE (state, id)", "UNIQUE (parent_id, state, id)", "UNIQUE (finished_at, id)"),
-		define(parts, "batch_id "+id+" NOT NULL", "queue "+name+" NOT NULL", "part_key "+id+" NOT NULL", "added bigint NOT NULL",
+		bs.defineTable(home, parts, "batch_id "+id+" NOT NULL", "queue "+name+" NOT NULL", "part_key "+id+" NOT NULL", "added bigint NOT NULL",
 			"PRIMARY KEY (batch_id, queue, part_key)"),
 	}
+}
+
+// childrenTable returns the table that [schema.ChildrenTable] names.
+func (bs *Batches) childrenTable(home string) sideTable {
+	id, _, _ := bs.columnTypes()
+	return bs.defineTable(home, schema.ChildrenTable(bs.Table().Name), "batch_id "+id+" NOT NULL PRIMARY KEY", "job_id bigint NOT NULL", "UNIQUE (job_id, batch_id)")
 }
 
 // Migrations returns the schema of the tables NAME_batches and NAME_batch_parts as versioned steps

@@ -30,6 +30,11 @@ func (p TxPublisher) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sql
 	return p.q.EnqueueIn(ctx, p.tx, msgs...)
 }
 
+// Get is [Queue.GetIn]. It finds the messages that the transaction has enqueued.
+func (p TxPublisher) Get(ctx context.Context, id string) (sqlq.Info, error) {
+	return p.q.GetIn(ctx, p.tx, id)
+}
+
 // List is [Queue.ListIn]. It includes the messages that the transaction has enqueued.
 func (p TxPublisher) List(ctx context.Context, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	return p.q.ListIn(ctx, p.tx, s)

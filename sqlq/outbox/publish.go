@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
@@ -69,7 +70,7 @@ func (s *session) publish(ctx context.Context, records []*record) []*record {
 	added := make([]*dispatch.Record, len(records))
 	for i, r := range records {
 		r.entry = dispatch.Record{ID: r.idText, Key: r.message.Key, To: r.message.To, Size: r.size, Value: r}
-		r.oneAttempt = hasOneAttempt(&r.message)
+		r.oneAttempt = hook.HasOneAttempt(r.message.Type, r.message.Headers.Get)
 		added[i] = &r.entry
 	}
 	var batch *dispatch.Batch

@@ -3,10 +3,8 @@ package outbox
 import (
 	"errors"
 	"fmt"
-	"strconv"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
@@ -50,6 +48,7 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 		switch v := entry.Verdict; v.Action {
 		case dispatch.Sent:
 			r.verdict = settle.Verdict{Action: settle.ActionAck}
+			// A job with one attempt is not resent, because a copy that waits behind a backlog would start it again.
 			if s.Done == OnMark && !r.oneAttempt {
 				r.verdict = settle.Verdict{Action: settle.ActionRetry, Delay: s.pause(r.d.Attempt)}
 			}
@@ -67,15 +66,6 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 	}
 	s.reportFailures(records)
 	return records
-}
-
-// hasOneAttempt reports whether m is a job that allows one attempt. Such a job is never resent after its
-// confirm, because a copy that waits behind a backlog would start it again.
-func hasOneAttempt(m *settle.Message) bool {
-	if limit, err := strconv.Atoi(m.Headers.Get(hook.HeaderAttemptLimit)); err == nil && limit > 0 {
-		return limit == 1
-	}
-	return m.Type != "" && m.Headers.Get(hook.HeaderOneAttempt) == m.Type
 }
 
 // deadLetter sets the verdict of a record that is not sent again.

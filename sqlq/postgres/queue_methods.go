@@ -208,6 +208,9 @@ func (q Queue) RescheduleIn(ctx context.Context, tx engine.Execer, id string, af
 	return q.Queue.RescheduleIn(ctx, tx, id, after)
 }
 
+// Resume returns a dead or cancelled job to the queue, with all its attempts. See [engine.Queue.Resume].
+func (q Queue) Resume(ctx context.Context, id string) error { return q.Queue.Resume(ctx, id) }
+
 // Retention returns a service that deletes this queue's old processed rows and dead letters. See
 // [engine.Queue.Retention].
 func (q Queue) Retention(r sqlq.Retention) settle.Service { return q.Queue.Retention(r) }

@@ -47,12 +47,13 @@ func (q *Queue) inUnfinishedBatch(ctx context.Context, ex driver.Execer, jobs, r
 // spareBatches makes a purge keep the members of unfinished batches, whose final states are yet to
 // be counted.
 func (q *Queue) spareBatches(ctx context.Context, ex driver.Execer, jobs *schema.Layout, p *purge) (*purge, error) {
-	member, _, err := q.inUnfinishedBatch(ctx, ex, jobs, p.l)
+	member, column, err := q.inUnfinishedBatch(ctx, ex, jobs, p.l)
 	if err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("looking for batches: %w", err))
 	}
 	if member != "" {
 		p.spare = " AND NOT " + member
+		p.children = newChildGuard(jobs, column)
 	}
 	return p, nil
 }

@@ -100,6 +100,10 @@ func (at *deadStore) renewed(r schema.Role) (expr string, ok bool) {
 		if schema.WritesOrigin(l) {
 			return schema.WithoutOrigin(l), true
 		}
+	case schema.RoleSteps:
+		if l.Has(r) {
+			return schema.ResumedSteps(l), true
+		}
 	case schema.RoleCause:
 		return l.Value(r, schema.State{}), true
 	case schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleUnique, schema.RoleExpiresAt, schema.RoleFinalState, schema.RoleResult:

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -54,7 +55,12 @@ type erasure struct {
 // erasedRow is a locked row.
 type erasedRow struct {
 	candidate
-	inBatch bool
+	inBatch     bool
+	hasChildren bool
+
+	// See erase_dependents.go.
+	dependents []any
+	obstacle   error // why one of them cannot be deleted now
 }
 
 // eraseByID applies [sqlq.JobDelete].
@@ -205,13 +211,16 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 			return nil, err
 		}
 	}
+	if err := e.lockDependents(ctx, tx, rows); err != nil {
+		return nil, err
+	}
 	var doomed, members []any
 	outcomes = make([]error, len(ids))
 	for i, id := range ids {
 		row := rows.find(id)
 		switch {
 		case row != nil:
-			outcomes[i] = e.spares(row)
+			outcomes[i] = cmp.Or(e.spares(row), row.obstacle)
 		case existing.find(id) != nil:
 			outcomes[i] = errLocked
 		default:
@@ -238,7 +247,7 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 	if err := e.keepCounts(ctx, tx, members); err != nil {
 		return nil, err
 	}
-	if err := e.delete(ctx, tx, doomed); err != nil {
+	if err := e.delete(ctx, tx, withDependents(rows, doomed)); err != nil {
 		return nil, err
 	}
 	return outcomes, e.freeKeys(ctx, tx, rows, doomed)
@@ -302,6 +311,11 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 		fields = append(fields, "CASE WHEN "+column+" IS NOT NULL THEN 1 END")
 		dest = append(dest, &batch)
 	}
+	var isParent sql.NullInt64
+	if l.Has(schema.RoleSteps) {
+		fields = append(fields, "CASE WHEN "+schema.HasChildren("t."+l.Q(schema.RoleSteps))+" THEN 1 END")
+		dest = append(dest, &isParent)
+	}
 	inGroups, args := e.inGroups()
 	args["among"] = db.Dialect.List(ids)
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(fields, ", "), l.Ref(), allOf(l.Among("t"), unindexed(inGroups)))
@@ -312,7 +326,7 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 	err := e.runOn(ctx, tx, driver.Step{ByID: true}, text, args, func(rows driver.Rows) error {
 		row = erasedRow{}
 		err := rows.Scan(dest...)
-		all[schema.IDText(row.ID)] = &erasedRow{row.candidate, batch.Valid}
+		all[schema.IDText(row.ID)] = &erasedRow{candidate: row.candidate, inBatch: batch.Valid, hasChildren: isParent.Valid}
 		return err
 	})
 	return all, err

@@ -57,7 +57,7 @@ func (s *selection) selectCompletions(ctx context.Context) error {
 	if c.table, err = e.batchTable(ctx); c.table == "" {
 		return e.failed("looking for batches", err)
 	}
-	text := s.q.db.Dialect.First("SELECT id, parent_id, completions FROM "+c.table+" WHERE finished_at IS NULL AND id > :after ORDER BY id", batchesPerRead)
+	text := s.q.db.Dialect.First("SELECT id, parent_id, completions FROM "+c.table+" AS b WHERE finished_at IS NULL AND NOT ("+schema.HoldsChildren+") AND id > :after ORDER BY id", batchesPerRead)
 	for after, n := "", batchesPerRead; n == batchesPerRead; {
 		n = 0
 		err := e.query(ctx, text, schema.Args{"after": after}, func(rows driver.Rows) error {

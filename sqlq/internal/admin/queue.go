@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle/internal/util/logs"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -32,6 +33,16 @@ type Queue struct {
 // the table may have changed, so that the owner can drop its own statements.
 func NewQueue(db *database.Database, table schema.Table, name string, key schema.QueueKey, invalid error, onStale func()) *Queue {
 	return &Queue{db: db, table: table, name: name, key: key, invalid: invalid, onStale: onStale}
+}
+
+// OfTable returns a Queue for a table that has no engine.Queue of its own.
+func OfTable(db *database.Database, table sqlq.Table) *Queue {
+	t := database.BindTable(db, table)
+	if t.Form == nil {
+		t.Form = sqlq.Lease{}
+	}
+	name := schema.QueueName(db.Dialect, t.Name, t.GroupValue)
+	return NewQueue(db, t, name, schema.KeyOf(&t, db.Dialect), schema.Validate(&t, name), nil)
 }
 
 // forChange returns a queue for one call, whose searches must not miss a row. They run in tx, or else on the

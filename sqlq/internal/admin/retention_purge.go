@@ -34,17 +34,18 @@ var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy o
 
 // purge is one round over the rows of one kind.
 type purge struct {
-	db    *database.Database
-	l     *schema.Layout
-	kind  string         // for logs and errors
-	age   time.Duration  // of the youngest row to delete
-	time  schema.Role    // the column that the age is counted from
-	index string         // the suffix of the index on that column
-	from  string         // the table as t
-	where string         // the condition that a row t is to be deleted
-	spare string         // a further condition for finding rows, which starts with AND; see [Queue.spareBatches]
-	own   string         // the group of the queue whose dead letters these are
-	start *purgePosition // run advances it
+	db       *database.Database
+	l        *schema.Layout
+	kind     string         // for logs and errors
+	age      time.Duration  // of the youngest row to delete
+	time     schema.Role    // the column that the age is counted from
+	index    string         // the suffix of the index on that column
+	from     string         // the table as t
+	where    string         // the condition that a row t is to be deleted
+	spare    string         // a further condition for finding rows, which starts with AND; see [Queue.spareBatches]
+	children childGuard     // zero if the table has no batches, and once spare includes it
+	own      string         // the group of the queue whose dead letters these are
+	start    *purgePosition // run advances it
 
 	background bool          // run by the service, so it yields to other calls
 	skipped    int64         // deletions that left their row behind without an error
@@ -301,6 +302,7 @@ func (p *purge) search(fields string, r indexRange, from any) string {
 func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []any, last any, err error) {
 	d := p.db.Dialect
 	fields := p.l.Out(schema.RoleID, "t") + ", " + d.Out(schema.RoleLockedUntil, p.l.Column(p.time), "t."+p.l.Q(p.time))
+	fields += ", " + cmp.Or(p.children.isChild, "0")
 	text := p.search(fields, r, at.time)
 	if at.byID {
 		text += ", t." + p.l.Q(schema.RoleID)
@@ -309,17 +311,25 @@ func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []a
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx, end := p.begin(ctx)
-	defer end()
+	call, end := p.begin(ctx)
+	children := 0
 	st := driver.Step{SQL: query, Args: args, Rows: func(rows driver.Rows) (err error) {
 		for err == nil && rows.Next() {
 			var id any
-			err = rows.Scan(&id, &last)
+			var isChild int
+			err = rows.Scan(&id, &last, &isChild)
 			ids = append(ids, id)
+			children += isChild
 		}
 		return err
 	}}
-	err = driver.Sequence(database.StatementContext(ctx, p.db), p.db.DB, []driver.Step{st})
+	err = driver.Sequence(database.StatementContext(call, p.db), p.db.DB, []driver.Step{st})
+	end()
+	if err == nil && children > 0 {
+		p.spare += p.children.spare
+		p.children = childGuard{}
+		return p.find(ctx, r, at)
+	}
 	return ids[min(at.skip, len(ids)):], last, err
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
@@ -25,9 +26,7 @@ import (
 // stepStore implements [steplog.Store] for one delivery.
 type stepStore struct {
 	r      *row
-	stored string // the column as it was last known to be committed
-	sent   string // the column of the latest Swap, which may not have committed
-	failed bool   // a write has failed; later ones share no transaction, because this row may be the cause
+	failed bool // a write has failed; later ones share no transaction, because this row may be the cause
 }
 
 // StepStore implements [steplog.Source].
@@ -44,7 +43,7 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 	if s.transactional || database.HandlerHasTx(ctx) { // the latter is an inbox's
 		return nil, settle.Permanent(fmt.Errorf("%s: %w", s.source, steplog.ErrInTransaction))
 	}
-	initial, err := json.Marshal(steplog.Log{Revision: steplog.NewRevision(), Seed: st.seed()})
+	initial, err := json.Marshal(steplog.Log{Revision: steplog.NewRevision(), Seed: st.Seed()})
 	if err != nil {
 		return nil, err
 	}
@@ -53,22 +52,27 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 		return nil, st.explain(err)
 	}
 	text := string(initial)
+	var stored string
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
 		if st.r.Attempt > 1 || st.r.Snoozes > 0 { // the job probably has steps
-			st.stored, found, err = st.read(ctx, nil, vs, true) // a replica with this claim has all earlier steps
+			stored, found, err = st.read(ctx, nil, vs, true) // a replica with this claim has all earlier steps
 		}
-		if err == nil && !found {
-			st.stored, found, err = st.replace(ctx, nil, vs, steplog.Whole("", text), text)
+		if err != nil || found {
+			return found, err
+		}
+		stored = text
+		if found, err = st.write(ctx, nil, vs, steplog.Whole("", text)); err == nil && !found {
+			stored, found, err = st.read(ctx, nil, vs, false)
 		}
 		return found, err
 	})
-	return []byte(st.stored), err
+	return []byte(stored), err
 }
 
-// seed returns the seed of the job's idempotency keys. It derives from what the enqueue stored, so a
+// Seed implements [steplog.Store]. The seed derives from what the enqueue stored, so a
 // failover or a restore that loses the steps does not change it. Without a creation time it is
 // random, because ids can be reused. Releases must agree on this formula.
-func (st *stepStore) seed() string {
+func (st *stepStore) Seed() string {
 	r := st.r
 	if r.Published.IsZero() {
 		return rand.Text()
@@ -80,57 +84,65 @@ func (st *stepStore) seed() string {
 	return fmt.Sprintf("%.16x", h.Sum(nil))
 }
 
-// Swap implements [steplog.Store]. It sends only the changes if it knows the old column.
-// The server still rewrites the whole column: 400 small steps that store 48 kB write 4.4 MB of WAL, or
-// 19.8 MB of binary log.
-func (st *stepStore) Swap(ctx context.Context, tx any, old string, column []byte) (head string, err error) {
-	text, err := record.EncodeValid(column, steplog.MaxSize)
-	if err != nil {
-		return "", err
-	}
-	if st.sent != "" && steplog.Head(st.sent) == old {
-		st.stored = st.sent
-	}
-	st.sent = text
-	patch := steplog.Whole(old, text)
-	if steplog.Head(st.stored) == old {
-		patch = steplog.Diff(st.stored, text)
-	}
+// Swap implements [steplog.Store]. It sends only the patch, but the server rewrites the whole column.
+func (st *stepStore) Swap(ctx context.Context, tx any, next *steplog.Revision) (head string, err error) {
 	s := st.r.sess
 	ctx = s.background.Replace(ctx)
 	within, _ := tx.(driver.Execer)
-	var current string
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
 		err = s.withOwnRole(ctx, within, func() (err error) {
-			current, found, err = st.replace(ctx, within, vs, patch, text)
+			head, found, err = st.replace(ctx, within, vs, next.Patch, next)
 			return err
 		})
 		return found, err
 	})
-	if current == text {
+	if head == next.Head() {
 		st.r.recorder.countStep()
 	}
-	return steplog.Head(current), err
+	if within == nil && (errors.Is(err, settle.ErrCancelled) || errors.Is(err, settle.ErrLeaseLost)) {
+		err = errors.Join(err, st.keepIfCancelled(ctx, next.Patch))
+	}
+	return head, err
 }
 
-// replace applies a patch whose result is text, and returns the column afterwards. found is false if
+// replace applies a patch whose result is next, and returns the column's head afterwards. found is false if
 // the row has lost the fence in vs, or its steps.
-func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.Values, p steplog.Patch, text string) (column string, found bool, err error) {
+func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.Values, p steplog.Patch, next *steplog.Revision) (head string, found bool, err error) {
 	found, err = st.write(ctx, tx, vs, p)
 	switch {
 	case err != nil:
 		return "", false, err
 	case found:
-		return text, true, nil
+		return next.Head(), true, nil
 	}
-	column, found, err = st.read(ctx, tx, vs, false)
+	column, found, err := st.read(ctx, tx, vs, false)
 	if err == nil && p.OldSize > 0 && steplog.Head(column) == p.OldHead { // an operator or a trigger has edited it
-		return st.replace(ctx, tx, vs, steplog.Whole(p.OldHead, text), text)
+		return st.replace(ctx, tx, vs, steplog.Whole(p.OldHead, next.Text()), next)
 	}
-	return column, found, err
+	return steplog.Head(column), found, err
 }
 
-// read returns the column. Its results are those of [stepStore.replace].
+// keepIfCancelled stores a step that has finished while its job was cancelled, so that a resumed job does not
+// repeat it. It changes nothing if the job is in another state, or if anyone else has written its steps.
+func (st *stepStore) keepIfCancelled(ctx context.Context, p steplog.Patch) error {
+	s := st.r.sess
+	vs := s.valuesOf(st.r)
+	vs.Patch = schema.ValuesOfPatch(p)
+	write := s.stmts.Steps.WriteCancelled
+	return st.run(ctx, nil, driver.Step{SQL: write.SQL, Args: write.Args(&vs), ByID: true})
+}
+
+// Origin implements [workflow.Row].
+func (r *row) Origin() workflow.Origin {
+	s := r.sess
+	_, isTable := schema.DeadTarget(&s.queue.Table, s.reg.DeadLetter)
+	return workflow.Origin{
+		DB: s.queue.DB, Table: s.queue.Table.Table, ID: schema.IDText(r.id),
+		HasDeadTable: isTable && s.reg.DeadLetter != "", Values: s.background,
+	}
+}
+
+// read returns the column. found is false if the row has lost the fence in vs, or its steps.
 func (st *stepStore) read(ctx context.Context, tx driver.Execer, vs *schema.Values, mayLag bool) (column string, found bool, err error) {
 	s := st.r.sess
 	read := s.stmts.Steps.Read

@@ -77,8 +77,8 @@ var paramNames = [paramCount]string{
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups", "batch",
 	"started", "ending", "cut", "state", "result", "report", "endings", "cuts", "states", "results", "reports",
 	"unique", "hold_for", "hold_group", "hold_id", "hold_headers", "absent", "superseded", "cutoff",
-	"old_text", "old_size", "start_text", "prefix_size", "first_text", "skipped_size", "middle_size", "second_text", "suffix_size",
-	"old_texts", "old_sizes", "start_texts", "prefix_sizes", "first_texts", "skipped_sizes", "middle_sizes", "second_texts", "suffix_sizes",
+	"old_text", "old_size", "start_text", "prefix_size", "first_text", "skipped_size", "middle_size", "second_text",
+	"old_texts", "old_sizes", "start_texts", "prefix_sizes", "first_texts", "skipped_sizes", "middle_sizes", "second_texts",
 }
 
 // Statement is SQL with its parameters in the order that the driver expects.

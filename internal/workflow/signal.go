@@ -1,0 +1,112 @@
+package workflow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// A signal is a job in the queue that [SignalQueue] names. Its key is the id of its target, and its body is its value.
+
+const (
+	// SignalQueuePrefix begins the name of a queue of signals.
+	SignalQueuePrefix = "settle.signal."
+	// RoundHeader holds the round of a signal, if it has one.
+	RoundHeader = "x-settle-signal-round"
+	// MaxSignalSize is the most bytes of a signal's value.
+	MaxSignalSize = 64 << 10
+	// maxSignalName applies to the name and to the round, which together must fit the name of a step.
+	maxSignalName = 100
+)
+
+// SignalQueue returns the queue that delivers a signal.
+func SignalQueue(signal string) string { return SignalQueuePrefix + signal }
+
+// Signal is one value for one job.
+type Signal struct {
+	Name, Round string
+	Job         string // the target's id
+	Value       []byte // JSON
+}
+
+// Check returns a permanent error if the signal's name, round or size is invalid.
+func (s Signal) Check() error {
+	invalid := func(text string) bool {
+		return len(text) > maxSignalName || !utf8.ValidString(text) || strings.ContainsFunc(text, unicode.IsControl)
+	}
+	var err error
+	switch {
+	case s.Name == "" || invalid(s.Name) || strings.ContainsAny(s.Name, "/ ") || strings.HasSuffix(s.Name, ".dead"):
+		err = fmt.Errorf(`the signal's name is invalid; use 1 to %d bytes of printable text without a slash, a space or the ending ".dead"`, maxSignalName)
+	case invalid(s.Round):
+		err = fmt.Errorf("the signal's round is invalid; use at most %d bytes of printable text", maxSignalName)
+	case len(s.Value) > MaxSignalSize:
+		err = fmt.Errorf("the signal's value has %d bytes, but at most %d fit; store it elsewhere and send a reference", len(s.Value), MaxSignalSize)
+	}
+	return settle.Permanent(err)
+}
+
+// Entry returns the name under which the target stores the signal.
+func (s Signal) Entry() string { return steplog.SignalName(s.Name, s.Round) }
+
+// IsNewTo reports whether a job with the given steps would store the signal. hasEnded is true for a job that never
+// runs again. IsNewTo returns false without an error if the job already has a value. Its errors are permanent.
+func (s Signal) IsNewTo(log steplog.Log, hasEnded bool) (bool, error) {
+	isNew, err := log.Accepts(s.Entry())
+	if isNew && hasEnded {
+		return false, settle.Permanent(fmt.Errorf("%w: the job has ended", steplog.ErrTooLate))
+	}
+	return isNew, settle.Permanent(err)
+}
+
+// Table is a queue of a queue table, or the result of its In method.
+type Table interface {
+	settle.Publisher
+	Table() sqlq.Table
+	Get(ctx context.Context, id string) (sqlq.Info, error)
+}
+
+// Send enqueues a signal, unless its target already has one with that name and round.
+func (s Signal) Send(ctx context.Context, to settle.Publisher) error {
+	if err := s.Check(); err != nil {
+		return err
+	}
+	table, ok := to.(Table)
+	if !ok || table.Table().Steps == "" || table.Table().Group == "" {
+		return settle.Permanent(fmt.Errorf("%w: a signal is sent through the app's table; pass a queue of the app, or the result of its In method", errors.ErrUnsupported))
+	}
+	target, err := table.Get(ctx, s.Job)
+	if errors.Is(err, sqlq.ErrNotFound) {
+		return fmt.Errorf("%w; pass the id that Enqueue has returned, after its transaction has committed or in that transaction", err)
+	} else if err != nil {
+		return err
+	}
+	log, err := steplog.Parse(target.Steps)
+	if err != nil {
+		return settle.Permanent(err)
+	}
+	if isNew, err := s.IsNewTo(log, !target.Processed.IsZero() && target.Final != sqlq.FinalCancelled); !isNew {
+		return err
+	}
+	// The unique key skips a later value while this one is undelivered, so that the first to commit wins.
+	m := settle.Message{
+		To: SignalQueue(s.Name), Type: s.Name, Key: target.ID, Body: s.Value, ContentType: "application/json",
+		Unique: settle.Unique{Key: fmt.Sprintf("%s %x", target.ID, s.Round)}, // hexadecimal, because a collation may ignore case
+	}
+	if s.Round != "" {
+		m.Headers = settle.Headers{RoundHeader: s.Round}
+	}
+	return table.Publish(ctx, m)
+}
+
+// SignalOf returns the signal that a delivery from the queue of the named signal holds.
+func SignalOf(name string, d *settle.Delivery) Signal {
+	return Signal{Name: name, Round: d.Headers.Get(RoundHeader), Job: d.Key, Value: d.Body}
+}

@@ -1,0 +1,93 @@
+// Package workflow is the interface between the waits of package job and the database that ends them. Package app
+// implements it with batches and a queue for each signal, and package jobtest in memory. It also has the form of a
+// signal, which the command and the web UI send too.
+package workflow
+
+import (
+	"context"
+	"encoding/json"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// MaxChildren is the most children of one call.
+const MaxChildren = 10_000
+
+// ChildHeader holds the position of a child job in the arguments of its call, as a decimal number.
+const ChildHeader = "x-settle-child"
+
+// Host serves the handlers of one router. It is safe for concurrent use.
+type Host interface {
+	// Accept makes the process deliver a signal. check validates a value, and returns the JSON to store.
+	Accept(signal string, check func(*settle.Delivery) (json.RawMessage, error))
+	// UseChildren makes the process maintain child jobs.
+	UseChildren()
+	// Hurry reports that a child has ended or a parent has begun to wait, so the parent may soon continue.
+	Hurry()
+	// Job returns the Job of a row. Its error matches errors.ErrUnsupported if the row's queue cannot have waits.
+	Job(Origin) (Job, error)
+}
+
+// Link is embedded in a router, so that package app can set its Host without an exported field.
+type Link struct{ host Host }
+
+func (l *Link) link() *Link { return l }
+
+// Connect sets the Host of a router, before its first use.
+func Connect(router interface{ link() *Link }, host Host) { router.link().host = host }
+
+// HostOf returns the Host of a router, or nil.
+func HostOf(l *Link) Host { return l.host }
+
+// Row is implemented by the Native value of a delivery from a queue table.
+type Row interface{ Origin() Origin }
+
+// Origin says where a delivery is stored.
+type Origin struct {
+	DB           any // an *engine.Database
+	Table        sqlq.Table
+	ID           string
+	HasDeadTable bool           // its dead letters move to another table
+	Values       hook.RunValues // select the queue's own account, if a pool's hook selects one
+}
+
+// Job is the database's side of one running job. The Native value of a delivery may implement it too.
+type Job interface {
+	// SignalPending reports whether a signal for the job has been sent, but not delivered yet.
+	SignalPending(ctx context.Context, signal, round string) (bool, error)
+	// IsOrdered reports whether the job blocks the other jobs of its key until it ends.
+	IsOrdered() bool
+	// Children returns the children of a batch in any order. It returns none until the batch has finished.
+	Children(ctx context.Context, batch string) (children []Child, finished bool, err error)
+	// Start enqueues children as a new batch. It calls store in the same transaction, possibly several times.
+	Start(ctx context.Context, children []settle.Message, store StoreFunc) error
+	// Renew is like Start for the children of a finished batch. It runs those again whose Revive is set.
+	Renew(ctx context.Context, batch string, children []Child, store StoreFunc) error
+}
+
+// SnoozeNoter is implemented by the Native value of a test's delivery. A test skips a plain snooze, and the stored steps do
+// not show one that happens beside a wait.
+type SnoozeNoter interface{ NoteSnooze() }
+
+// StoreFunc stores the id of a batch in its parent's steps. tx is the argument for steplog.Store.Swap.
+type StoreFunc func(ctx context.Context, tx any, batch string) error
+
+// Child is the stored state of a child job.
+type Child struct {
+	ID      string
+	Queue   string // for a dead letter, the queue that it came from
+	Message settle.Message
+	// Pending is true until the child has ended. Final is then how, or empty if that is unknown.
+	Pending bool
+	Final   sqlq.FinalState
+	Cause   string
+	Result  json.RawMessage
+	// WasRunning reports that the child was cancelled during a run.
+	WasRunning bool
+	// OneAttempt reports that the child's queue is known to allow one attempt.
+	OneAttempt bool
+	// Revive selects the child for [Job].Renew.
+	Revive bool
+}

@@ -1,0 +1,170 @@
+package jobtest
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/workflow"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file keeps the signals and the children of a job in memory.
+
+// maxSnoozes ends the test of a job that would snooze indefinitely.
+const maxSnoozes = 1000
+
+// RunAll runs the job and its descendants until the job ends, or until nothing can continue without a signal or a later
+// time. It returns the job's latest outcome. Children use the runner's handler, so register a fake for a type that
+// another service handles.
+//
+// RunAll skips backoffs and plain snoozes, but not sleeps or the timeouts of signals; see [Runner.Advance]. A job
+// that has used the attempts of its type, or the app's default number, is dead-lettered.
+func (r *Runner) RunAll() settle.Outcome {
+	r.t.Helper()
+	for r.final == "" && r.runNext() {
+	}
+	return r.outcome
+}
+
+// runNext runs the children as far as they can go, and then the job once. It reports whether the job could run.
+func (r *Runner) runNext() bool {
+	r.t.Helper()
+	for _, child := range r.Children() {
+		child.RunAll()
+	}
+	if r.isBlocked() {
+		return false
+	}
+	if r.plainSnoozes > maxSnoozes {
+		r.t.Fatalf("jobtest: the job has snoozed %d times without storing a step", maxSnoozes)
+	}
+	r.Run()
+	return true
+}
+
+// isBlocked reports whether the job's latest run has stopped at waits that all still last.
+func (r *Runner) isBlocked() bool {
+	if r.woken || r.outcome.Action() != settle.ActionSnooze {
+		return false
+	}
+	waits := parse(r.last.stored()).Waiting(r.nextRun())
+	return len(waits) > 0 && !r.last.hasSnoozed() && !slices.ContainsFunc(waits, func(e steplog.Entry) bool {
+		return e.Kind == steplog.Children && r.family.hasFinished(e.Batch)
+	})
+}
+
+// Send sends a signal to the job, which receives it in its next run. Send fails the test if [job.Signal.Send] would
+// return an error.
+func (r *Runner) Send[T any](signal *job.Signal[T], value T) {
+	r.t.Helper()
+	if err := signal.Send(r.t.Context(), mailbox{r}, r.id, value); err != nil {
+		r.t.Fatalf("jobtest: %v", err)
+	}
+}
+
+// mailbox is the table through which a runner's job receives signals.
+type mailbox struct{ r *Runner }
+
+func (mailbox) Table() sqlq.Table { return sqlq.Jobs("jobs", "default") }
+
+func (m mailbox) Get(context.Context, string) (sqlq.Info, error) {
+	info := sqlq.Info{ID: m.r.id, Steps: m.r.last.stored(), Final: m.r.final}
+	if info.Final != "" && info.Final != sqlq.FinalDead {
+		info.Processed = m.r.deliver().Published
+	}
+	return info, nil
+}
+
+func (m mailbox) Publish(_ context.Context, msgs ...settle.Message) error {
+	signal := workflow.SignalOf(msgs[0].Type, deliveryOf(msgs[0]))
+	return m.r.edit(func(log *steplog.Log) {
+		m.r.woken = log.Receive(signal.Entry(), json.RawMessage(signal.Value), m.r.nextRun()) || m.r.woken
+	})
+}
+
+// Children returns the runners of the job's children, in the order in which they were started.
+func (r *Runner) Children() []*Runner {
+	r.family.mu.Lock()
+	defer r.family.mu.Unlock()
+	return slices.Concat(r.family.batches...)
+}
+
+// Resume does what a queue's Resume or a redrive does to a dead job: it has all its attempts again, and its next run
+// revives its failed children.
+func (r *Runner) Resume() {
+	r.t.Helper()
+	r.attempt, r.snoozes, r.final, r.woken = 1, 0, "", true
+	if err := r.edit(func(log *steplog.Log) { log.Resumed = log.HasChildren }); err != nil {
+		r.t.Fatalf("jobtest: %v", err)
+	}
+}
+
+// family holds the children of one job. It implements [workflow.Job].
+type family struct {
+	parent *Runner // nil for a single delivery, whose children never run
+
+	mu      sync.Mutex  // guards batches
+	batches [][]*Runner // the id of a batch is its index
+}
+
+func (f *family) SignalPending(context.Context, string, string) (bool, error) { return false, nil }
+
+func (f *family) IsOrdered() bool { return false }
+
+func (f *family) Start(ctx context.Context, children []settle.Message, store workflow.StoreFunc) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	batch := strconv.Itoa(len(f.batches))
+	if err := store(ctx, nil, batch); err != nil || f.parent == nil {
+		return err
+	}
+	runners := make([]*Runner, len(children))
+	for i, m := range children {
+		runners[i] = newRunner(f.parent.t, f.parent.handler, f.parent.id+"."+batch+"."+strconv.Itoa(i), m)
+	}
+	f.batches = append(f.batches, runners)
+	return nil
+}
+
+func (f *family) members(batch string) []*Runner {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	i, _ := strconv.Atoi(batch) // Start has formatted it
+	return f.batches[i]
+}
+
+func (f *family) hasFinished(batch string) bool {
+	return !slices.ContainsFunc(f.members(batch), func(child *Runner) bool { return child.final == "" })
+}
+
+func (f *family) Children(_ context.Context, batch string) (children []workflow.Child, finished bool, err error) {
+	if !f.hasFinished(batch) {
+		return nil, false, nil
+	}
+	for _, r := range f.members(batch) {
+		child := workflow.Child{ID: r.id, Message: r.message, Final: r.final, Result: r.result}
+		if cause := r.outcome.Cause(); cause != nil {
+			child.Cause = cause.Error()
+		}
+		children = append(children, child)
+	}
+	return children, true, nil
+}
+
+func (f *family) Renew(ctx context.Context, batch string, children []workflow.Child, store workflow.StoreFunc) error {
+	if err := store(ctx, nil, batch); err != nil {
+		return err
+	}
+	for i, r := range f.members(batch) {
+		if children[i].Revive {
+			r.Resume()
+		}
+	}
+	return nil
+}

@@ -1,0 +1,24 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/settlemq/settle/internal/workflow"
+)
+
+// This file declares what workflows need of a queue. Package admin implements it.
+
+// Resume returns a dead or cancelled job to the queue, with all its attempts. The job keeps its id, its stored
+// steps and its signals. It runs its failed child jobs again, and keeps the results of the others. Like a redrive,
+// Resume removes the job's unique key and expiry. A job that was cancelled while it ran becomes due after one lease,
+// so that its two runs cannot overlap.
+//
+// Resume returns [sqlq.ErrNotResumable] for a job in another state, and [sqlq.ErrNotFound] for one of another queue
+// or in a dead-letter table. It returns [errors.ErrUnsupported] unless the table has the columns of [sqlq.Jobs].
+func (q *Queue) Resume(ctx context.Context, id string) error { return q.admin.Resume(ctx, id) }
+
+// DeliverSignal stores a signal in its job, which may be in any queue of the table. It returns sqlq.ErrInFlight
+// while a worker may hold the job. It is meant for package app.
+func DeliverSignal(ctx context.Context, table *Queue, signal workflow.Signal) error {
+	return table.admin.DeliverSignal(ctx, signal)
+}
