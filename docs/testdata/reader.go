@@ -67,6 +67,10 @@ type (
 	Order        struct{ ID, Amount int }
 	TransferArgs struct{}
 	Exporter     struct{}
+	Page         struct{}
+	Vector       []float32
+	Doc          struct{ Pages []Page }
+	Review       struct{ OK bool }
 )
 
 var (
@@ -89,6 +93,8 @@ var (
 	Digest             *job.Type[struct{}]
 	Transfer           *job.Type[TransferArgs]
 	Fulfil             *job.Type[Order]
+	Process            *job.Returning[Doc, string]
+	Reviewed           *job.Signal[Review]
 
 	sendWelcome   func(context.Context, Email, *settle.Delivery) error
 	sendEmail     func(context.Context, Email, *settle.Delivery) error
@@ -100,6 +106,7 @@ var (
 func _() {
 	var charge func(context.Context, []byte) error
 	var ErrRateLimited, ErrDeclined error
+	var publish func(context.Context, []job.Child[Page, Vector]) (string, error)
 }
 
 // app.md
@@ -297,6 +304,11 @@ func _() {
 	var ledger struct {
 		Book func(ctx context.Context, tx pgx.Tx, order int, charge string) (int64, error)
 	}
+	var docs *postgres.Queue
+	var doc Doc
+	var extract func(context.Context, Doc) ([]Page, error)
+	var embed func(context.Context, Page, *settle.Delivery) (Vector, error)
+	var publish func(ctx context.Context, pages []job.Child[Page, Vector], key string) (string, error)
 	var invoices []invoice
 	var o Order
 	var cancelOrder func(context.Context, Order) error

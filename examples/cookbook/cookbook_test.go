@@ -43,7 +43,7 @@ func recipe(t *testing.T, name string) string {
 }
 
 // longRecipes define functions for the reader's service in addition to their test.
-var longRecipes = map[string]int{"encrypted_test.go": 130, "erase_test.go": 130, "removal_test.go": 130}
+var longRecipes = map[string]int{"encrypted_test.go": 130, "erase_test.go": 130, "ratelimited_test.go": 90, "removal_test.go": 130}
 
 // docs/cookbook.md must link to every program. Each program must have
 // fewer than 40 lines, except for longRecipes.
