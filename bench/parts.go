@@ -18,7 +18,7 @@ var parts = slices.Concat(
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(), bulkListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
-	storedParts(), searchParts(), []part{featuresPart},
+	storedParts(), searchParts(), workflowParts(), []part{featuresPart},
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
@@ -42,6 +42,8 @@ const (
 	limitsSet   = "limits"
 	listsSet    = "lists"
 	detailsSet  = "details" // the parts without a set
+
+	workflowsSet = "workflows"
 )
 
 // part is a group of measurements that runs, fails and is stored as a unit.

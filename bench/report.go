@@ -175,6 +175,7 @@ var peers = map[string]bool{
 	"github.com/ThreeDotsLabs/watermill-kafka/v3": true,
 	"github.com/IBM/sarama":                       true,
 	"github.com/twmb/franz-go":                    true,
+	"github.com/dbos-inc/dbos-transact-golang":    true,
 }
 
 // procValue returns the first value of a key in a file of /proc.

@@ -1,0 +1,204 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle/job"
+)
+
+// This file measures how soon a waiting job continues in an idle app, and what waiting jobs cost.
+
+const (
+	flowSamples = 15
+	// A job waits between one and two flowPause, so that the samples do not fall in step with a poll.
+	flowPause   = 150 * time.Millisecond
+	idleJobs    = 100_000
+	idleParents = 10_000
+	idleWindow  = 10 * time.Second
+)
+
+func flowLatency(ctx context.Context, w *sheet, scale int) error {
+	samples := max(2, flowSamples/scale)
+	fmt.Fprintf(w, "One job at a time waits for %v to %v in an otherwise idle app. The time runs from the call of `Send`, or from the return "+
+		"of the child's handler, until the job continues after its wait. Samples: %d.\n\n", flowPause, 2*flowPause, samples)
+	rows := [][]string{{"event", "latency, ms"}}
+	for _, c := range []struct {
+		name   string
+		flow   flow
+		notify bool
+	}{
+		{"a signal from the same process", flow{Awaits: true}, false},
+		{"a signal from another database handle, with `Notify`", flow{Awaits: true}, true},
+		{"the last child", flow{Children: 1}, false},
+	} {
+		times, err := wakeTimes(ctx, c.flow, c.notify, samples)
+		if err != nil {
+			return fmt.Errorf("%s: %w", c.name, err)
+		}
+		w.keep(c.name, "latency, ms", times...)
+		rows = append(rows, []string{c.name, spreadText(times, 1)})
+	}
+	table(w, rows)
+	return nil
+}
+
+// wakeTimes returns the milliseconds that jobs took to continue after their signal or their child.
+func wakeTimes(ctx context.Context, f flow, notify bool, samples int) (times []float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, runLimit)
+	defer cancel()
+	happened, continued := make(chan time.Time, samples), make(chan time.Time, samples)
+	pause := func() {
+		wait(ctx, flowPause+rand.N(flowPause))
+		happened <- time.Now()
+	}
+	s := &settleFlows{notify: notify, childRuns: pause, finished: func() { continued <- time.Now() }}
+	e, err := s.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer e.end()
+	sender := s.queue
+	if notify {
+		db, other, err := s.connect()
+		if err != nil {
+			return nil, err
+		}
+		defer db.Close()
+		sender = other.EnqueueOnly(flowQueue)
+	}
+	for i := range samples {
+		id, err := e.start(ctx, f)
+		if err == nil && f.Awaits {
+			if err = e.waiting.reaches(ctx, 1); err == nil {
+				pause()
+				err = flowSignal.Send(ctx, sender, id, true)
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
+		select {
+		case at := <-continued:
+			times = append(times, at.Sub(<-happened).Seconds()*1000)
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		if err := e.succeeded.reaches(ctx, (i+1)*(1+f.Children)); err != nil {
+			return nil, err
+		}
+	}
+	return times, nil
+}
+
+// idleLoad is a kind of waiting job.
+type idleLoad struct {
+	name string
+	jobs int
+	fill func(ctx context.Context, s *settleFlows, e flowEngine, n int) error
+}
+
+func flowIdleCost(ctx context.Context, w *sheet, scale int) error {
+	window := idleWindow / time.Duration(scale)
+	fmt.Fprintf(w, "One app with %d workers runs for %v while no job is due. The jobs that wait for a signal are copies of one such row. "+
+		"Each parent has one delayed child. The server's CPU time is that of all its processes.\n\n", flowWorkers, window)
+	rows := [][]string{{"waiting", "jobs", "app CPU, ms/s", "server CPU, ms/s", "job table, MB"}}
+	for _, load := range []idleLoad{
+		{"nothing", 0, func(context.Context, *settleFlows, flowEngine, int) error { return nil }},
+		{"delayed jobs", max(1, idleJobs/scale), fillDelayed},
+		{"for a signal", max(1, idleJobs/scale), fillAwaiting},
+		{"for a child", max(1, idleParents/scale), fillParents},
+	} {
+		row, err := load.measure(ctx, w, window)
+		if err != nil {
+			return fmt.Errorf("%s: %w", load.name, err)
+		}
+		rows = append(rows, row)
+	}
+	table(w, rows)
+	return nil
+}
+
+// measure returns the load's row of the report.
+func (load idleLoad) measure(ctx context.Context, w *sheet, window time.Duration) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, runLimit)
+	defer cancel()
+	s := &settleFlows{finished: func() {}, childOptions: []job.Option{job.Delay(flowWait)}}
+	e, err := s.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer e.end()
+	if err := load.fill(ctx, s, e, load.jobs); err != nil {
+		return nil, err
+	}
+	if _, err := s.sql.ExecContext(ctx, fmt.Sprintf("VACUUM ANALYZE %[1]s, %[1]s_batches, %[1]s_batch_parts, %[1]s_children", flowTable)); err != nil {
+		return nil, err
+	}
+	var megabytes float64
+	if err := s.sql.QueryRowContext(ctx, "SELECT pg_total_relation_size('"+flowTable+"') / 1048576.0").Scan(&megabytes); err != nil {
+		return nil, err
+	}
+	wait(ctx, window/5) // polls are more frequent just after work
+
+	// The server's time is omitted if its processes cannot be read, as in a container.
+	server, noServer := postgresProcess(ctx, s.sql)
+	serverTime := func() (total time.Duration) {
+		if noServer == nil {
+			total, noServer = server.cpu()
+		}
+		return total
+	}
+	serverBefore, appBefore := serverTime(), cpuTime()
+	wait(ctx, window)
+	appCost := 1000 * float64(cpuTime()-appBefore) / float64(window)
+	serverCost := 1000 * float64(serverTime()-serverBefore) / float64(window)
+
+	w.keep(load.name, "app CPU, ms/s", appCost)
+	w.keep(load.name, "job table, MB", megabytes)
+	serverText := "–"
+	if noServer == nil {
+		w.keep(load.name, "server CPU, ms/s", serverCost)
+		serverText = fmt.Sprintf("%.1f", serverCost)
+	}
+	return []string{load.name, thousands(float64(load.jobs)), fmt.Sprintf("%.1f", appCost), serverText, fmt.Sprintf("%.1f", megabytes)}, ctx.Err()
+}
+
+func fillDelayed(ctx context.Context, s *settleFlows, _ flowEngine, n int) error {
+	for part := range slices.Chunk(make([]flow, n), 5000) {
+		if _, err := flowJob.EnqueueMany(ctx, s.queue, part, job.Delay(flowWait)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fillAwaiting runs one job to its wait and copies its row, which is much quicker than running them all.
+func fillAwaiting(ctx context.Context, s *settleFlows, e flowEngine, n int) error {
+	if _, err := e.start(ctx, flow{Awaits: true}); err != nil {
+		return err
+	}
+	if err := e.waiting.reaches(ctx, 1); err != nil {
+		return err
+	}
+	var columns string
+	err := s.sql.QueryRowContext(ctx, `SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
+		WHERE attrelid = '`+flowTable+`'::regclass AND attnum > 0 AND attname <> 'id' AND attgenerated = ''`).Scan(&columns)
+	if err == nil {
+		_, err = s.sql.ExecContext(ctx, fmt.Sprintf("INSERT INTO %[1]s (%[2]s) SELECT %[2]s FROM %[1]s, generate_series(2, %[3]d)", flowTable, columns, n))
+	}
+	if err != nil {
+		return err
+	}
+	return e.waiting.is(n)(ctx)
+}
+
+func fillParents(ctx context.Context, s *settleFlows, e flowEngine, n int) error {
+	if _, err := flowJob.EnqueueMany(ctx, s.queue, slices.Repeat([]flow{{Children: 1}}, n)); err != nil {
+		return err
+	}
+	return e.waiting.reaches(ctx, n)
+}
