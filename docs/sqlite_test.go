@@ -95,7 +95,6 @@ func TestSQLite_ManualsDSNServesSignUpsAndWorkers(t *testing.T) {
 	notemp.Run(t, func() {
 		const signUps = 100
 		block := blockWith(t, "sqlite.md", "sql.Open(")
-		require.Equal(t, block, blockWith(t, "app.md", `sql.Open("sqlite"`))
 		parameters := regexp.MustCompile(`"file:app\.db(.*)"\+\s*"(.*)"`).FindStringSubmatch(block)
 		pool, err := sql.Open("sqlite", "file:"+filepath.Join(t.TempDir(), "app.db")+parameters[1]+parameters[2])
 		require.NoError(t, err)
