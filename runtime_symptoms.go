@@ -252,6 +252,9 @@ func (sub *Subscription) watchedState(limits Attention, status Status) symptom.S
 	sub.mu.Unlock()
 	state.Ordered = sub.lanes.key != nil || s != nil && (s.traits.Ordered || s.traits.Sequential)
 	state.Calls = sub.runningCalls()
+	for i, call := range state.Calls {
+		state.Calls[i].Waits = sub.rt.execution.board.IsWaiting(call.Token)
+	}
 	return state
 }
 
@@ -357,6 +360,8 @@ func (sub *Subscription) watchDecision(d *Delivery, made *decision) {
 		s.Kind = symptom.Dropping
 	case policy != nil && policy.Unknown:
 		s.Kind = symptom.Unhandled
+	case policy != nil && policy.AwaitsJob && v.Action == ActionSnooze:
+		// This is no setback. If the job runs for too long, its own queue reports that.
 	case s.Delay <= loopDelay:
 		s.Kind = symptom.Looping
 		s.Key = messageKey(d)

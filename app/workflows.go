@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/hook"
 	pauses "github.com/settlemq/settle/internal/util/backoff"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
@@ -47,6 +48,7 @@ func (h workflowHost[Q]) Accept(name string, check func(*settle.Delivery) (json.
 		case err == nil:
 			return settle.Ack()
 		case errors.Is(err, sqlq.ErrInFlight):
+			d.SetJobPolicy(&hook.JobPolicy{AwaitsJob: true})
 			return settle.Snooze(pauses.Double(firstSignalPause, maxSignalPause, d.Snoozes))
 		case errors.Is(err, sqlq.ErrNotFound):
 			err = settle.Permanent(fmt.Errorf("%w; the signal's key must be the id of its job", err))

@@ -14,11 +14,13 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/util/backoff"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/internal/util/panics"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -29,9 +31,15 @@ import (
 // error then includes the job's last error, which Wait reads at the start and shortly before the deadline
 // of ctx. Other errors, such as a TLS mismatch or the error of a pool's hook, are returned immediately.
 //
+// In a handler, Wait occupies a worker, so use [Type.Call] there. If every worker of a queue is in Wait for that
+// queue, the runtime reports a symptom, and the calls continue to wait.
+//
 // Calls with the same queue value share their polls. A custom implementation of [sqlq.Queue] is polled
 // through its Get method instead.
 func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
+	if x, ok := ctx.Value(executionKey{}).(*execution); ok && x.isOf(queue) {
+		defer symptom.NoteWait(ctx, x.delivery)()
+	}
 	w := waiter{queue: queue, id: id}
 	for {
 		result, err := readResult[R](ctx, queue, id, w.get)
@@ -46,6 +54,19 @@ func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 		}
 		return result, err
 	}
+}
+
+// isOf reports whether the running job came from the queue.
+func (x *execution) isOf(queue sqlq.Queue) bool {
+	row, ok := x.native.(workflow.Row)
+	if !ok || queue == nil {
+		return false
+	}
+	own, other := row.Origin(), queue.Table()
+	if table := tableOf(queue); table != nil && own.DB != any(table.Database()) {
+		return false
+	}
+	return own.Table.Schema == other.Schema && own.Table.Name == other.Name && own.Table.GroupValue == other.GroupValue
 }
 
 // maxReplicaAnswers limits the tries to confirm a missing job, because the pool may have no primary.

@@ -15,7 +15,9 @@ type JobPolicy struct {
 	OneStart bool
 	// Unknown reports that the router has no handler for the type, and snoozes the job itself.
 	Unknown bool
-	// Types lists all job types of the router. It is nil if Unknown is set.
+	// AwaitsJob reports that the delivery is a signal, which is snoozed until the run of its job has ended.
+	AwaitsJob bool
+	// Types lists all job types of the router. It is nil if Unknown or AwaitsJob is set.
 	Types JobTypes
 }
 

@@ -29,6 +29,8 @@ type Call struct {
 	Moves    int64     // changes of progress and writes of steps so far
 	// StoredSteps reports that a write of steps is among the Moves.
 	StoredSteps bool
+	// Waits reports that the handler is in job.Wait for a job of its own queue.
+	Waits bool
 }
 
 // run is a Call as the checks have seen it.
@@ -41,6 +43,8 @@ type run struct {
 	excused bool          // it would count as hung if it did not move
 	unusual bool          // nothing says that it may take this long
 	hung    string        // why it counts as hung, or empty
+
+	keepsWaiting bool // Waits was set at the last two checks
 }
 
 const (
@@ -55,6 +59,7 @@ func (r *run) update(c Call, now time.Time) {
 		r.pause = max(r.pause, now.Sub(cmp.Or(r.moved, r.since)))
 		r.moved = now
 	}
+	r.keepsWaiting = r.Waits && c.Waits
 	r.Call = c
 	r.lasted = now.Sub(r.since)
 }

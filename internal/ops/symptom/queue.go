@@ -77,6 +77,7 @@ func (q *Queue) Check(s State) []Finding {
 	defer q.mu.Unlock()
 	now := time.Now()
 	found := q.checkHandlers(&s, now)
+	found = append(found, q.checkWaits(&s, now)...)
 	found = append(found, q.checkBacklog(&s, now)...)
 	found = append(found, q.checkEpisodes(s.Thresholds, now)...)
 	found = append(found, q.checkSnoozes(s.Thresholds, now)...)

@@ -202,6 +202,8 @@ const notDelivered = "Look for a blocked ordering key or partition, or for locke
 // explain names the cause of a standstill, as far as it is known.
 func (q *Queue) explain(s *State) string {
 	switch {
+	case len(s.Calls) > 0 && !q.anyRun(func(r run) bool { return !r.Waits }):
+		return "The running handlers are in job.Wait for this queue; use Call or Map instead."
 	case q.anyRun(func(r run) bool { return r.hung != "" }):
 		return "Handlers hang."
 	case len(s.Calls) > 0:

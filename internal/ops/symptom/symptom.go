@@ -26,9 +26,10 @@ type Finding struct {
 type Board struct {
 	Runtime any // the *settle.Runtime; it is set before the board is shared
 
-	mu       sync.Mutex // guards findings
+	mu       sync.Mutex // guards findings and waits
 	findings map[*Reporter][]Finding
-	crashed  sync.Map // from a job type to the time of its last NoteCrashed
+	waits    map[any]int // the number of NoteWait calls that have not ended, by token
+	crashed  sync.Map    // from a job type to the time of its last NoteCrashed
 }
 
 type key struct{}
