@@ -23,7 +23,7 @@ import (
 
 const (
 	storeKind    = "stored-schedule"
-	tableKinds   = "queue,batch,outbox,inbox,schedule,control," + storeKind // those of -tables all
+	tableKinds   = "queue,batch,outbox,inbox,schedule,control," + storeKind + ",children" // those of -tables all
 	tableChoices = "all (" + tableKinds + "), or some of those"
 )
 
@@ -92,6 +92,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 	name = scope.qualify(cmp.Or(name, map[string]string{
 		"queue":    s.queueTable(),
 		"batch":    s.queueTable(), // named after the job table
+		"children": s.queueTable(),
 		"outbox":   scope.prefix + "outbox",
 		"inbox":    scope.prefix + "inbox",
 		"schedule": scope.prefix + tableprefix.Schedules,
@@ -102,7 +103,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 	backend := &sqlBackend{db: db}
 	var steps sqlq.Migrations
 	switch kind {
-	case "queue", "batch":
+	case "queue", "batch", "children":
 		t, err := withColumns(sqlq.Jobs(name, "queue"), s.columns)
 		if err != nil {
 			return nil, err
@@ -111,9 +112,15 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 		if err := checkSettings(queue); err != nil && table != "" {
 			return nil, err
 		}
-		steps = queue.Migrations()
-		if kind == "batch" {
-			steps = batch.New(queue, batch.Options{}).Migrations()
+		switch batches := batch.New(queue, batch.Options{}); kind {
+		case "batch":
+			steps = batches.Migrations()
+		case "children":
+			children := batch.ChildrenOf(batches)
+			children.Use()
+			steps = children.Migrations()
+		default:
+			steps = queue.Migrations()
 		}
 	case "outbox":
 		steps = backend.outbox(name).Migrations()

@@ -85,7 +85,7 @@ func (s *store) checkChildrenTable(ctx context.Context) error {
 		return err
 	}
 	if len(found) == 0 {
-		missing := s.reject("", fmt.Sprintf("child jobs need the table %q", t.Name), "call Router.Use before the app's Migrate or Migrations, and grant access to that table")
+		missing := s.reject("", fmt.Sprintf("child jobs need the table %q", t.Name), "call Router.Use before the app's Migrate or Migrations, or run settle migrate -tables children; then grant access to that table")
 		missing.Err = ErrNoTable
 		return missing
 	}
