@@ -73,6 +73,8 @@ type Letter struct {
 	To string
 	// At is when the message was dead-lettered, or zero if unknown.
 	At time.Time
+	// Batch is the id of the job batch that the message is a member of, or empty.
+	Batch string
 	// Expired reports that the message is here because it expired in its original queue, as happens on
 	// RabbitMQ. See [Redrive].
 	Expired bool

@@ -108,12 +108,19 @@ type Options struct {
 	Progress func(Result)
 }
 
+// maxBatches limits Result.Batches.
+const maxBatches = 100
+
 // Result counts the outcome of [Redrive] or [Delete].
 type Result struct {
 	Done     int       // dead letters redriven or deleted
 	Expired  int       // expired messages that a redrive has left in the queue
 	Refused  int       // dead letters that failed and remain in the queue
 	Refusals []Refusal // the first 100 failures
+
+	// Batches has the first 100 distinct values of Letter.Batch among Done. A batch that has finished does not notice
+	// the redrive of a member.
+	Batches []string
 
 	// Readable is how many of the deleted dead letters other clients can still read from the server, and
 	// ReadableReason says why. Only Kafka, which cannot erase a single record, leaves any.
@@ -192,6 +199,9 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 	query.Done = func(l *Letter, err error) {
 		if err == nil {
 			r.Done++
+			if l.Batch != "" && len(r.Batches) < maxBatches && !slices.Contains(r.Batches, l.Batch) {
+				r.Batches = append(r.Batches, l.Batch)
+			}
 		} else {
 			r.Refused++
 			if len(r.Refusals) < maxRefusals {

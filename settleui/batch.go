@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 )
@@ -23,6 +24,7 @@ type batchPage struct {
 	frame
 	batchRow
 	StalledJob         string    // the address of Stall.Job, or empty
+	ParentJob          pageLink  // zero unless the batch holds child jobs
 	Completions        []section // the completion jobs; one in a queue that is not shown has no address
 	States             []batchLink
 	Lists              []memberList
@@ -69,7 +71,14 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 		return err
 	}
 	if s := view.Stall; s != nil {
-		view.StalledJob = memberAddress(memberQueue(bs, queues, s.Queue), s.Job)
+		view.StalledJob = memberAddress(queueOfGroup(queues, bs.Table(), s.Queue), s.Job)
+	}
+	if i := slices.IndexFunc(queues, func(q queue) bool { return hasQueue(bs, q) }); i >= 0 {
+		parent, err := jobtree.Reader{Jobs: queues[i].jobs, Batches: bs}.ParentOf(ctx, st.ID)
+		if err != nil {
+			return err
+		}
+		view.ParentJob = parentLink(queues, bs.Table(), parent)
 	}
 	completions, err := b.CompletionJobs(ctx)
 	if err != nil {
@@ -77,7 +86,7 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 	}
 	for _, job := range completions {
 		text := cut(cmp.Or(job.Message.Type, "job")+" #"+job.ID, excerptSize)
-		view.Completions = append(view.Completions, section{Text: text, Address: memberAddress(memberQueue(bs, queues, job.Group), job.ID)})
+		view.Completions = append(view.Completions, section{Text: text, Address: memberAddress(queueOfGroup(queues, bs.Table(), job.Group), job.ID)})
 	}
 
 	lists := []batch.MemberQuery{{State: cmp.Or(batch.MemberState(at.State), batch.MemberFailed), After: at.After, Limit: listSize}}
@@ -95,7 +104,7 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 			list.Next = to(address{ID: st.ID, State: string(q.State), After: next})
 		}
 		for _, m := range members {
-			in := memberQueue(bs, queues, m.Group)
+			in := queueOfGroup(queues, bs.Table(), m.Group)
 			row := h.sees.newMemberRow(&m, memberAddress(in, m.ID))
 			row.Limit = limits.of(in, m.Message.Type)
 			list.Rows = append(list.Rows, row)
@@ -107,7 +116,7 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 }
 
 func (v visibility) newMemberRow(m *batch.Member, link string) memberRow {
-	r := memberRow{row: v.newRow(address{}, &m.Message, m.Cause), Attempts: m.Attempts}
+	r := memberRow{row: v.in(m.Group).newRow(address{}, &m.Message, m.Cause), Attempts: m.Attempts}
 	r.Queue = cut(m.Group, excerptSize)
 	r.Name = cut(m.ID, excerptSize)
 	r.Address = link
@@ -118,10 +127,11 @@ func (v visibility) newMemberRow(m *batch.Member, link string) memberRow {
 	return r
 }
 
-// memberQueue returns the queue whose pages show the members in a group, or zero.
-func memberQueue(bs *batch.Batches, queues []queue, group string) queue {
+// queueOfGroup returns the queue whose pages show the jobs in a group of a table, or zero.
+func queueOfGroup(queues []queue, table sqlq.Table, group string) queue {
 	for _, q := range queues {
-		if hasQueue(bs, q) && (q.jobs.Table().GroupValue == group || q.deadLetter == group) {
+		isInTable := q.jobs != nil && q.jobs.Table().Schema == table.Schema && q.jobs.Table().Name == table.Name
+		if isInTable && (q.jobs.Table().GroupValue == group || q.deadLetter == group) {
 			return q
 		}
 	}

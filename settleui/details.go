@@ -29,6 +29,7 @@ type details struct {
 	Raw            string // the address that downloads the body
 	Back, BackText string
 	Record         jobRecord
+	Tree           tree
 
 	used int // bytes of text so far
 }

@@ -49,6 +49,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 		}
 	}
 	view.frame = h.frame("Job", r)
+	view.Sees = h.sees.in(j.Group)
 	view.Back = q.listOf(j.Status)
 	view.BackText = q.Label + ": " + view.State + " jobs"
 	if view.MayChange {
@@ -63,6 +64,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 		view.fact("Unique key", j.UniqueKey)
 	}
 	view.Batches = h.batchFacts(q, &j)
+	view.Tree = h.newTree(r.Context(), q, &j, view.MayChange)
 	view.describe(at, string(j.Status), &j.Message, j.Cause)
 	view.time("Enqueued", j.Published)
 	view.time("Due", j.Due)

@@ -103,6 +103,7 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 			view.Confirm = address{Source: at.Source, State: at.State, Ask: redrive.Do(), Picks: []string{l.ID}}.String()
 		}
 		view.frame = h.frame("Dead letter", r)
+		view.Sees = h.sees.in(l.To)
 		view.Name = cut(l.Message.ID, excerptSize)
 		view.Back = at.list().String()
 		view.BackText = q.Label + ": dead letters"
@@ -117,6 +118,7 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		if j := deadJob(r.Context(), q, l.ID); j != nil {
 			view.Record = h.sees.newRecord(j)
 			view.Batches = h.batchFacts(q, j)
+			view.Tree = h.newTree(r.Context(), q, j, view.MayChange)
 		}
 		if readOnly == nil && h.sees.All {
 			at.Edit = true

@@ -5,6 +5,7 @@ import (
 
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -35,7 +36,7 @@ type attempt struct {
 // step is one stored step.
 type step struct {
 	steplog.Entry
-	Excerpt string
+	State, Excerpt string
 }
 
 func (v visibility) newRecord(j *sqlq.Job) jobRecord {
@@ -57,7 +58,11 @@ func (v visibility) newRecord(j *sqlq.Job) jobRecord {
 	r.StepsErr = err
 	for _, e := range log.Entries[r.StepsOmitted:] {
 		e.Name = cut(e.Name, excerptSize)
-		r.Steps = append(r.Steps, step{e, cut(string(display.Unescape(e.Value)), 4*excerptSize)})
+		excerpt := cut(string(display.Unescape(e.Value)), 4*excerptSize)
+		if excerpt != "" && jobtree.IsSignalEntry(e) && !v.signals() {
+			excerpt = hiddenText
+		}
+		r.Steps = append(r.Steps, step{e, jobtree.StepStatus(j, e), excerpt})
 	}
 	return r
 }

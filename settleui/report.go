@@ -24,11 +24,12 @@ type report struct {
 	Expired              int // dead letters that a redrive has left
 	Unreached            int // confirmed, but without an outcome because of Err
 	Refusals             []refusal
-	Unfinished           int    // the matching jobs that a cancel has left
-	Named                string // the first of those jobs; empty if it ran in another process
-	RunningList          string // the address of the matching jobs that are running, or empty
-	Readable             int    // deleted dead letters whose records the broker still has
-	ReadableReason       string // empty if it ran in another process
+	Unfinished           int      // the matching jobs that a cancel has left
+	Named                string   // the first of those jobs; empty if it ran in another process
+	RunningList          string   // the address of the matching jobs that are running, or empty
+	Readable             int      // deleted dead letters whose records the broker still has
+	ReadableReason       string   // empty if it ran in another process
+	Unnoticed            []string // warnings about finished batches; empty if it ran in another process
 	Err                  string
 	Running              bool
 	Ended                time.Time // zero if it is running or ran in another process
@@ -50,11 +51,12 @@ func (w *work) report() report {
 	ended := w.ended
 	unfinished := w.unfinished
 	named := w.named
+	unnoticed := w.unnoticed
 	w.mu.Unlock()
 	r := report{
 		id: w.id, Action: w.action, Total: max(t.Total, w.total), Done: t.Done, Refused: t.Skipped + t.Failed + t.Missing, Expired: t.Expired,
 		Running: ended.IsZero(), Ended: ended, Unfinished: unfinished, Named: named, RunningList: w.runningList,
-		Readable: t.Readable, ReadableReason: t.ReadableReason,
+		Readable: t.Readable, ReadableReason: t.ReadableReason, Unnoticed: unnoticed,
 	}
 	switch excess, isExcess := errors.AsType[*action.ExcessError](err); {
 	case errors.Is(err, context.Canceled):

@@ -47,6 +47,10 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request) {
 		h.fail(w, r, err)
 		return
 	}
+	if err := h.checkSignalFilter(r.Context(), at); err != nil {
+		h.fail(w, r, err)
+		return
+	}
 	if err := at.checkFilters(); err != nil {
 		h.rejectFilters(w, r, at, err)
 		return
@@ -232,6 +236,8 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		} else {
 			redirect(w, h.cardAddress(q))
 		}
+	case do == doSignal || do == doResumeJob:
+		h.changeJob(w, r, q, at, do)
 	case do == "stop":
 		h.serveWork(w, r, q, at, true)
 	case do == "edit" && !h.sees.All:

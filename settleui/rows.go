@@ -109,7 +109,7 @@ func fitsFilter(value string) bool {
 
 func (v visibility) jobRow(at address, j *sqlq.Job) row {
 	j = v.record(*j)
-	r := v.newRow(at, &j.Message, j.Cause)
+	r := v.in(j.Group).newRow(at, &j.Message, j.Cause)
 	r.ID = j.ID
 	r.Name = cut(j.ID, excerptSize)
 	r.Attempts = j.Attempts
@@ -147,7 +147,7 @@ func runningText(j *sqlq.Job) string {
 }
 
 func (v visibility) letterRow(at address, l *deadletter.Letter) row {
-	r := v.newRow(at, &l.Message, l.Cause)
+	r := v.in(l.To).newRow(at, &l.Message, l.Cause)
 	r.ID = l.ID
 	r.Name = cut(cmp.Or(l.Message.ID, l.ID), excerptSize)
 	r.Attempts = l.Attempts

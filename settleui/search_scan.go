@@ -118,7 +118,7 @@ func (h *handler) scanMatches(ctx context.Context, at address, queues []queue, s
 				continue
 			}
 			at.Source = queues[i].Key
-			rows := append(m.Rows, h.sees.jobRow(at, &page.Jobs[j]))
+			rows := append(m.Rows, h.sees.in(groupOf(i)).jobRow(at, &page.Jobs[j])) // the page omits the groups
 			limits.apply(queues[i], rows[len(rows)-1:])
 			*m = newMatches(queues[i], at)
 			m.Rows = rows

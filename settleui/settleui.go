@@ -81,7 +81,8 @@ type Options struct {
 	// once for each field and request, concurrently. Nil shows everything.
 	//
 	// If it hides any field, the server rejects the request's text searches, downloads and edits, and the
-	// filters that would reveal that field. Other actions depend on MayChange.
+	// filters that would reveal that field. Seeing or sending the value of a signal needs both
+	// FieldArguments and FieldSteps. Other actions depend on MayChange.
 	MaySee func(r *http.Request, f Field) bool
 	// TrustedOrigins lists origins, such as "http://admin.example.com:8080", whose POST requests are
 	// accepted. It is needed only over plain HTTP behind a proxy that changes the Host header.

@@ -1,12 +1,15 @@
 package settleui
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -20,7 +23,8 @@ type Field string
 
 // The fields that can be hidden. IDs, types, times and the names of queues and batches are always shown.
 const (
-	// FieldArguments is the body. Hiding it also hides unique keys, which may contain arguments.
+	// FieldArguments is the body. Hiding it also hides unique keys, which may contain arguments,
+	// and the values of signals.
 	FieldArguments Field = "arguments"
 	// FieldKeys is Message.Key, unique keys, and the keys in shared limits.
 	FieldKeys Field = "keys"
@@ -28,7 +32,8 @@ const (
 	FieldHeaders Field = "headers"
 	// FieldProgress is the progress that a handler reports.
 	FieldProgress Field = "progress"
-	// FieldSteps is the names, results and cursors of durable steps.
+	// FieldSteps is the names, results and cursors of durable steps, and what a job waits for.
+	// Hiding it also hides the values of signals.
 	FieldSteps Field = "steps"
 	// FieldResults is the result that a handler stores.
 	FieldResults Field = "results"
@@ -70,6 +75,44 @@ func newVisibility(r *http.Request, maySee func(*http.Request, Field) bool) visi
 
 // UniqueKeys reports whether unique keys are visible. The Key filter needs that, because it matches them.
 func (v visibility) UniqueKeys() bool { return v.Keys && v.Arguments }
+
+// signals reports whether the values of signals are visible. A value is first the arguments of the job that
+// delivers it, and then a step of its target.
+func (v visibility) signals() bool { return v.Arguments && v.Steps }
+
+// in returns what is visible of the jobs in a group of a queue table.
+func (v visibility) in(group string) visibility {
+	if jobtree.IsSignalQueue(group) {
+		v.Arguments = v.signals()
+	}
+	return v
+}
+
+// checkSignalFilter rejects a filter by argument that could match the hidden values of signals.
+func (h *handler) checkSignalFilter(ctx context.Context, at address) error {
+	if at.Argument == "" || h.sees.signals() {
+		return nil
+	}
+	isSignals := func(q queue) bool { return q.jobs != nil && jobtree.IsSignalQueue(q.jobs.Table().GroupValue) }
+	var covered []queue
+	if at.Source != "" {
+		q, err := h.findAt(ctx, at)
+		if err != nil {
+			return err
+		}
+		covered = []queue{q}
+	}
+	if at.Source == "" || covered[0].whole != nil {
+		var errs []error
+		if covered, _, errs = h.queues(ctx); len(errs) > 0 {
+			return errs[0]
+		}
+	}
+	if slices.ContainsFunc(covered, isSignals) {
+		return h.sees.deny("the filter by argument over signals")
+	}
+	return nil
+}
 
 // limitKeys reports whether the values that a limit distinguishes are visible.
 func (v visibility) limitKeys(by control.By) bool {

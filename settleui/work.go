@@ -32,8 +32,9 @@ type work struct {
 
 	mu         sync.Mutex // guards the fields below
 	result     action.Result
-	unfinished int    // the matching jobs that a cancel has left
-	named      string // the first of them
+	unfinished int      // the matching jobs that a cancel has left
+	named      string   // the first of them
+	unnoticed  []string // warnings about the finished batches of redriven jobs
 	err        error
 	ended      time.Time
 }
@@ -68,7 +69,7 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		defer close(made.done)
 		defer cancel()
 		result, unfinished, err := s.apply(ctx, made.update)
-		made.leave(unfinished)
+		made.leave(unfinished, h.unnoticed(ctx, q, result.Batches))
 		if isIncomplete := err != nil || result.Failed > 0; result.Done == 0 || isIncomplete && q.mayResume(b) {
 			h.returnTicket(ctx, s.ticket)
 		}
@@ -260,13 +261,14 @@ func (w *work) update(r action.Result) {
 	w.result = r
 }
 
-// leave records the matching jobs that a cancel has left.
-func (w *work) leave(jobs []action.Job) {
+// leave records the matching jobs that a cancel has left, and the warnings of a redrive.
+func (w *work) leave(jobs []action.Job, unnoticed []string) {
 	named := nameJobs(jobs)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.unfinished = len(jobs)
 	w.named = named
+	w.unnoticed = unnoticed
 }
 
 func (w *work) end(result action.Result, err error) report {

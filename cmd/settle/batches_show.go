@@ -37,16 +37,21 @@ func (s *shell) batchesShow(ctx context.Context, bs *batch.Batches, r batchReque
 	if err != nil {
 		return err
 	}
+	parent, err := b.ParentJob(ctx)
+	if err != nil {
+		return err
+	}
 	if s.json {
 		return s.printJSON(struct {
 			batch.Status
-			Failed  []any        `json:"failed"`
-			Next    string       `json:"next,omitempty"`
-			Pending []any        `json:"pending,omitempty"`
-			Stall   *batch.Stall `json:"stall,omitempty"`
-		}{st, membersJSON(failed), next, membersJSON(pending), stall})
+			Failed    []any        `json:"failed"`
+			Next      string       `json:"next,omitempty"`
+			Pending   []any        `json:"pending,omitempty"`
+			Stall     *batch.Stall `json:"stall,omitempty"`
+			ParentJob string       `json:"parent_job,omitempty"`
+		}{st, membersJSON(failed), next, membersJSON(pending), stall, parent})
 	}
-	s.printBatch(&st, cmp.Or(stall, new(batch.Stall)))
+	s.printBatch(&st, parent, cmp.Or(stall, new(batch.Stall)))
 	if len(pending) > 0 {
 		fmt.Fprintln(s.out)
 		s.printMembers("pending job", pending)
@@ -72,11 +77,12 @@ func (s *shell) batchesShow(ctx context.Context, bs *batch.Batches, r batchReque
 	return nil
 }
 
-func (s *shell) printBatch(b *batch.Status, stall *batch.Stall) {
+func (s *shell) printBatch(b *batch.Status, parentJob string, stall *batch.Stall) {
 	for _, field := range [][2]string{
 		{"id", b.ID},
 		{"name", b.Name},
 		{"parent", b.Parent},
+		{"parent job", parentJob},
 		{"state", string(b.State)},
 		{"created", formatTime(b.Created)},
 		{"finished", formatTime(b.Finished)},

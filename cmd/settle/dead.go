@@ -221,12 +221,14 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 	case s.json:
 		out := letterOf(l)
 		out.jobRecord = recordOf(job)
+		out.jobTree = s.readTree(ctx, srv, job)
 		return s.printJSON(out)
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(l.Message.Body)
 		return err
 	}
-	return s.show(&l.Message, recordText(job), [][2]string{
+	tree := s.readTree(ctx, srv, job)
+	return s.show(&l.Message, recordText(job)+s.childrenText(&tree), [][2]string{
 		{"id", l.ID},
 		{"cause", l.Cause},
 		{"failed at", formatTime(l.At)},
@@ -235,6 +237,8 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		{"progress", progressText(job.Progress)},
 		{"source", l.Source},
 		{"redrives to", l.To},
+		{"batch", l.Batch},
+		{"parent job", parentText(tree.Parent)},
 	})
 }
 

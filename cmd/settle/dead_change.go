@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/jobtree"
 )
 
 func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
@@ -78,7 +79,8 @@ func (s *shell) changeDead(ctx context.Context, sel selection, names deadNames, 
 			return err
 		}
 	}
-	return cmp.Or(err, s.reportDead(d.name, c, r.Result, len(d.IDs) > 0 || s.asks(c)))
+	finished := s.noteFinishedBatches(ctx, d.server, r.Batches)
+	return cmp.Or(err, s.reportDead(d.name, c, r.Result, finished, len(d.IDs) > 0 || s.asks(c)))
 }
 
 // checkDestination rejects a redrive to a queue that nobody reads.
@@ -98,8 +100,11 @@ func (s *shell) checkDestination(ctx context.Context, srv server, dlq string, n 
 
 // reportDead prints the result of a change. Its error says which dead letters were not changed. isExact
 // reports that the user has named or confirmed each of them.
-func (s *shell) reportDead(dlq string, c change, r action.Result, isExact bool) error {
+func (s *shell) reportDead(dlq string, c change, r action.Result, finished []jobtree.Finished, isExact bool) error {
 	fields := make(map[string]any)
+	if len(finished) > 0 {
+		fields["finished_batches"] = finished
+	}
 	if r.Expired > 0 {
 		fields["expired"] = r.Expired
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/jobtree"
 )
 
 // deadEdit is `settle dead edit`.
@@ -72,7 +73,11 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 			return err
 		}
 	}
-	return s.reportDead(queue.Name(), change{done: "edited and redriven", objects: deadLetters}, action.Result{Done: 1}, true)
+	var finished []jobtree.Finished
+	if l.Batch != "" {
+		finished = s.noteFinishedBatches(ctx, srv, []string{l.Batch})
+	}
+	return s.reportDead(queue.Name(), change{done: "edited and redriven", objects: deadLetters}, action.Result{Done: 1}, finished, true)
 }
 
 // letterToEdit returns a dead letter, with the destination to unless that is empty. It fails if the

@@ -52,17 +52,23 @@ func (s *shell) jobsCommand() *cli.Command {
 			&cli.BoolFlag{Name: "all", Usage: "select all waiting jobs"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yesFlag())...)
 	}
-	return s.command("jobs", "list, search, run, cancel, prioritize and delete the jobs of a queue table", "", s.group, nil,
+	return s.command("jobs", "list, search, run, signal, cancel, resume, prioritize and delete the jobs of a queue table", "", s.group, nil,
 		s.command("list", "list or search the jobs of one queue, or of all queues of the table", "[QUEUE]", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag(0))),
 		s.command("causes", "count failed jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(), queueFlag(),
 			&cli.StringFlag{Name: "state", Usage: "count the jobs in `STATE` (default: the waiting jobs that have failed)"})),
-		s.command("show", "print one job with its arguments, attempts, progress, steps and result", "QUEUE ID", s.jobsShow, []cli.Flag{
+		s.command("show", "print one job with its arguments, attempts, progress, steps, waits, children and result", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 		}),
 		s.command("run", "make scheduled or retrying jobs due now, after confirmation", "QUEUE [ID...]", s.jobsRun, changing()),
 		s.command("cancel", "cancel jobs, after confirmation", "QUEUE [ID...]", s.jobsCancel, changing()),
+		s.command("resume", "continue dead or cancelled jobs with their finished steps, after confirmation", "QUEUE ID...", s.jobsResume, []cli.Flag{dead(), dryRunFlag(), yesFlag()}),
+		s.command("signal", "send a signal to a job, after confirmation", "QUEUE ID SIGNAL", s.jobsSignal, []cli.Flag{
+			&cli.StringFlag{Name: "value", Usage: "send the value `JSON`"},
+			&cli.StringFlag{Name: "round", Usage: "send the `ROUND` that the job passes to Signal.For"},
+			dead(), dryRunFlag(), yesFlag(),
+		}),
 		s.command("delete", "delete jobs in any state but running, after confirmation", "QUEUE [ID...]", s.jobsDelete, selection(dead(),
 			&cli.StringFlag{Name: "outbox", Usage: "also erase the jobs' records in the outbox table `NAME`, which would send them again"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yesFlag())),

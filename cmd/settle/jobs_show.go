@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/urfave/cli/v3"
 
@@ -24,11 +25,11 @@ func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job, que
 		}
 		job = &whole
 	}
-	return s.printJob(q, job, queue)
+	return s.printJSON(jobJSON(q, job, queue))
 }
 
-// printJob prints a job as JSON. queue is empty unless the output has several queues.
-func (s *shell) printJob(q *jobQueue, job *sqlq.Job, queue string) error {
+// jobJSON returns the JSON form of a job. queue is empty unless the output has several queues.
+func jobJSON(q *jobQueue, job *sqlq.Job, queue string) *letter {
 	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
 	out.Job = job.ID
 	out.From = queue
@@ -45,7 +46,7 @@ func (s *shell) printJob(q *jobQueue, job *sqlq.Job, queue string) error {
 		out.Died = out.Due
 		out.Due = nil
 	}
-	return s.printJSON(out)
+	return out
 }
 
 // jobsShow is `settle jobs show`.
@@ -72,7 +73,9 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case s.json:
-		return s.printJob(q, &job, "")
+		out := jobJSON(q, &job, "")
+		out.jobTree = s.readTree(ctx, q.sqlBackend, &job)
+		return s.printJSON(out)
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(job.Message.Body)
 		return err
@@ -85,9 +88,8 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	if job.Cause != "" {
 		cause = causeID(job.Cause)
 	}
-	return s.show(&job.Message, recordText(&job), [][2]string{
-		{"id", job.ID},
-		{"state", stateText(&job)},
+	tree := s.readTree(ctx, q.sqlBackend, &job)
+	return s.show(&job.Message, recordText(&job)+s.childrenText(&tree), slices.Concat([][2]string{{"id", job.ID}, {"state", stateText(&job)}}, tree.fields(), [][2]string{
 		{"progress", progressText(job.Progress)},
 		{"attempts", fmt.Sprint(q.attempts(&job))},
 		{"snoozes", nonZero(job.Snoozes)},
@@ -100,5 +102,5 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		{"expires", formatTime(job.Expires)},
 		{"unique key", job.UniqueKey},
 		{"batch", job.Batch},
-	})
+	}))
 }

@@ -46,6 +46,7 @@ type letter struct {
 	Body            *string        `json:"body,omitempty"`
 	Bytes           []byte         `json:"body_base64,omitempty"` // replaces Body if the body is binary
 	jobRecord
+	jobTree // only in jobs show and dead show
 }
 
 func letterOf(l *deadletter.Letter) *letter {

@@ -39,6 +39,8 @@
 //   - jobs cancel lists the matching jobs that it leaves as unfinished.
 //   - A job has max_attempts if a worker has reported the limit. A search across queues gives its queue
 //     as from.
+//   - jobs show and dead show add waits, undelivered_signals, children and parent. jobs signal prints sent
+//     and repeated. A redrive lists the finished_batches that will not notice it.
 //   - A schedule has last_job, skipped, skip_reason, run_skipped and blocked. The state of its last job
 //     needs the SELECT privilege on the queue table.
 package main

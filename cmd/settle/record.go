@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -136,7 +137,7 @@ func recordText(job *sqlq.Job) string {
 		fmt.Fprintln(&out, strings.TrimSuffix("\nsteps\n"+r.StepsErr, "\n"))
 	}
 	for _, e := range r.Steps {
-		fmt.Fprintf(&out, "  %s\n", strings.TrimSpace(fmt.Sprintf("%s  %s  %s  %s", line(e.Name, wide), formatTime(e.At), e.Status(), line(string(display.Unescape(e.Value)), wide))))
+		fmt.Fprintf(&out, "  %s\n", strings.TrimSpace(fmt.Sprintf("%s  %s  %s  %s", line(e.Name, wide), formatTime(e.At), jobtree.StepStatus(job, e), line(string(display.Unescape(e.Value)), wide))))
 	}
 	if result := display.Unescape(r.Result); len(result) > 0 {
 		if indented, ok := display.Indent(result); ok {

@@ -43,6 +43,7 @@ type Result struct {
 	ReadableReason string
 
 	OpenBatches []string // as in [sqlq.JobResult]
+	Batches     []string // of the redriven dead letters, as in [deadletter.Result]; an id may be repeated
 }
 
 // Refusal is the reason why one job or dead letter is not changed.
@@ -60,6 +61,7 @@ func (r Result) plus(step Result) Result {
 	r.Readable += step.Readable
 	r.ReadableReason = cmp.Or(r.ReadableReason, step.ReadableReason)
 	r.OpenBatches = slices.Concat(r.OpenBatches, step.OpenBatches)
+	r.Batches = slices.Concat(r.Batches, step.Batches)
 	if len(r.Refusals) < maxRefusals && len(step.Refusals) > 0 {
 		r.Refusals = slices.Concat(r.Refusals, step.Refusals)
 	}
@@ -152,6 +154,9 @@ func (p *Plan) changeLetters(ctx context.Context, q deadletter.Queue, f deadlett
 		sum.Done = r.Done
 		sum.Failed = r.Refused
 		sum.Expired = r.Expired
+		if p.change.Kind == Redrive {
+			sum.Batches = r.Batches
+		}
 		sum.Readable = r.Readable
 		sum.ReadableReason = r.ReadableReason
 		for _, refusal := range r.Refusals[len(sum.Refusals):] {

@@ -374,6 +374,7 @@ func (at *deadStore) letter(scan *schema.Scanner, cause string, size int) *deadl
 		l.Source = schema.QueueName(at.q.db.Dialect, t.Name, origin)
 	}
 	l.Message = scan.Message(at.l)
+	l.Batch = scan.Batch.String
 	return l
 }
 

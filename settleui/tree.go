@@ -1,0 +1,144 @@
+package settleui
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle/internal/ops/jobtree"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
+)
+
+// This file has the parts of a job's page that show its workflow. Package jobtree reads them.
+
+// tree is what a job waits for, its children and its parent, with texts that are ready to show.
+type tree struct {
+	Waits        []wait
+	Undelivered  []undelivered
+	Calls        []call
+	CallsOmitted int
+	Parent       pageLink // zero if there is none, or if its queue has no pages
+	Unnoticed    string   // the warning that the job's batch has finished
+	Err          string
+
+	Form   string // the address that takes the forms
+	Ticket ticket
+	Resume bool
+	Signal *jobtree.Signal // the initial values of the form; nil if there is no form
+}
+
+type wait struct {
+	What  string
+	Until time.Time
+}
+
+type undelivered struct{ Text, Cause, Address string }
+
+// call is one Call or Map of a job.
+type call struct {
+	Name, Progress string
+	Address        string // of the batch, or empty
+	Rows           []childRow
+	Omitted        int
+}
+
+type childRow struct {
+	memberRow
+	Time time.Time
+}
+
+// treeReader returns the reader for the table of q.
+func (h *handler) treeReader(q queue) jobtree.Reader {
+	r := jobtree.Reader{Jobs: q.jobs}
+	if i := slices.IndexFunc(h.options.Batches, func(bs *batch.Batches) bool { return hasQueue(bs, q) }); i >= 0 {
+		r.Batches = h.options.Batches[i]
+	}
+	return r
+}
+
+// newTree returns the tree of a job of q, without the jobs of queues that have no pages.
+func (h *handler) newTree(ctx context.Context, q queue, j *sqlq.Job, mayChange bool) tree {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	r := h.treeReader(q)
+	read, err := r.Read(ctx, h.sees.record(*j))
+	t := tree{CallsOmitted: read.CallsOmitted, Form: address{Source: q.Key, Job: j.ID}.String(), Ticket: newTicket()}
+	if err != nil {
+		t.Err = h.sees.cause(cut(err.Error(), causeSize))
+	}
+	if read.Unnoticed != nil {
+		t.Unnoticed = read.Unnoticed.Text()
+	}
+	t.Resume = mayChange && jobtree.CanResume(j)
+	if mayChange && h.sees.signals() && len(j.Steps) > 0 && jobtree.CanReceive(j) { // a job without steps is rarely a workflow
+		t.Signal = new(jobtree.Signal)
+	}
+	for _, w := range read.Waits {
+		t.Waits = append(t.Waits, wait{cut(w.What(), 2*excerptSize), w.Until})
+		if t.Signal != nil && t.Signal.Name == "" {
+			t.Signal.Name = w.Signal
+			t.Signal.Round = w.Round
+		}
+	}
+	if len(read.Undelivered)+len(read.Calls) == 0 && read.Parent == nil {
+		return t
+	}
+	queues, _, _ := h.queues(ctx) // a table that cannot be read has no pages
+	for _, u := range read.Undelivered {
+		link := memberAddress(queueOfGroup(queues, q.jobs.Table(), u.Queue), u.ID)
+		t.Undelivered = append(t.Undelivered, undelivered{title(cut(u.Text(), 3*excerptSize)), h.sees.cause(cut(u.Cause, causeSize)), link})
+	}
+	t.Parent = parentLink(queues, q.jobs.Table(), read.Parent)
+	limits := h.attemptLimits(ctx)
+	for _, c := range read.Calls {
+		shown := call{Name: cut(c.Name, excerptSize), Progress: c.Progress()}
+		if c.Status != nil {
+			shown.Address = address{View: "batches", Queue: batchTable(r.Batches), ID: c.Batch}.String()
+		}
+		for _, m := range c.Children {
+			if in := queueOfGroup(queues, q.jobs.Table(), m.Group); in.Key != "" {
+				row := h.sees.newMemberRow(&m, memberAddress(in, m.ID))
+				row.Limit = limits.of(in, m.Message.Type)
+				shown.Rows = append(shown.Rows, childRow{row, jobtree.ChildTime(&m)})
+			}
+		}
+		shown.Omitted = c.Count - len(shown.Rows)
+		t.Calls = append(t.Calls, shown)
+	}
+	return t
+}
+
+// parentLink returns the link to a parent job, or zero if its queue has no pages.
+func parentLink(queues []queue, table sqlq.Table, p *jobtree.Parent) pageLink {
+	if p == nil || p.Group == "" {
+		return pageLink{}
+	}
+	in := queueOfGroup(queues, table, p.Group)
+	if in.Key == "" {
+		return pageLink{}
+	}
+	return pageLink{cut(p.Type+" #"+p.ID, excerptSize), memberAddress(in, p.ID)}
+}
+
+// unnoticed returns a warning for each of the batches of redriven members that has finished.
+func (h *handler) unnoticed(ctx context.Context, q queue, batches []string) (warnings []string) {
+	if len(batches) == 0 {
+		return nil
+	}
+	const general = "A batch that has finished will not notice that a member runs again. For a child job, resume its parent instead."
+	ctx, cancel := detach(ctx)
+	defer cancel()
+	r := h.treeReader(q)
+	finished, err := r.Finished(ctx, batches)
+	if err != nil {
+		h.logger().WarnContext(ctx, "web UI cannot read the batches of redriven jobs", "error", err)
+	}
+	for _, f := range finished[:min(len(finished), sampleSize)] {
+		warnings = append(warnings, f.Text())
+	}
+	if r.Batches == nil || err != nil || len(finished) > sampleSize {
+		warnings = append(warnings, general)
+	}
+	return warnings
+}
