@@ -52,8 +52,8 @@ func (s *stepper) enter(c *stepCall, needsBranch bool) error {
 	switch {
 	case b.step != nil && b.step.inTx:
 		return errNested
-	case s.fatal != nil, s.unwritable != nil:
-		return cmp.Or(s.fatal, s.unwritable)
+	case s.fatal != nil, s.halted != nil:
+		return cmp.Or(s.fatal, s.halted)
 	case b.stopped != nil:
 		s.postponed = cmp.Or(s.postponed, c.name)
 		return b.stopped

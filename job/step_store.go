@@ -69,12 +69,12 @@ func (s *stepper) takeTurn(ctx context.Context) error {
 		return fmt.Errorf("waiting for another step of the job; the function of StepTx must not call steps: %w", ctxtime.Err(ctx))
 	}
 	s.mu.Lock()
-	err := s.unwritable
-	s.mu.Unlock()
-	if err != nil {
+	defer s.mu.Unlock()
+	if s.unwritable {
 		s.endTurn()
+		return s.halted
 	}
-	return err
+	return nil
 }
 
 func (s *stepper) endTurn() { <-s.turn }
@@ -147,7 +147,15 @@ func (s *stepper) write(ctx context.Context, entry *steplog.Entry, unconfirmed .
 		head, err = s.queue.Swap(ctx, nil, next.Revision)
 		return err
 	})
-	if err != nil {
+	switch {
+	case err != nil && head == next.Head():
+		// The job was cancelled, but has kept this write. The other running steps are stored on top of it.
+		s.adopt(next)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.halted = err
+		return err
+	case err != nil:
 		return s.writeFailed(err)
 	}
 	for _, r := range append(unconfirmed, next) {
@@ -172,6 +180,7 @@ func (s *stepper) adopt(r revision) {
 func (s *stepper) writeFailed(err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.unwritable = fmt.Errorf("an earlier step could not be stored: %w", err)
+	s.unwritable = true
+	s.halted = fmt.Errorf("an earlier step could not be stored: %w", err)
 	return fmt.Errorf("storing it: %w", err)
 }

@@ -34,7 +34,8 @@ type stepper struct {
 	wake    time.Time             // the earliest end of a wait that has stopped a branch, or zero
 
 	fatal      error // a misuse that dead-letters the job, because the next run may not detect it
-	unwritable error // why the stored column may differ from this copy
+	halted     error // why no further call may begin: a write has failed, or has found the job cancelled
+	unwritable bool  // the stored column may differ from this copy, so running steps cannot be stored either
 
 	failed    *stepCall // the latest step that has failed and not succeeded since, or nil
 	postponed string    // the name of the first call that a stopped branch has refused
@@ -161,7 +162,7 @@ func (c *stepCall) proceed(ctx context.Context) error {
 	if len(s.running) == 0 && hook.IsDraining(s.execution) && s.mayRestart() {
 		return c.stopLocked("is left to the next worker", time.Now())
 	}
-	return cmp.Or(s.fatal, s.unwritable)
+	return cmp.Or(s.fatal, s.halted)
 }
 
 // run calls fn as the step's function. It returns the job's result, if that was set while the step or loop ran.

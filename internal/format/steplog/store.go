@@ -21,7 +21,8 @@ type Store interface {
 	// Seed returns the seed for a column that has none.
 	Seed() string
 	// Swap writes a revision if the column has the head that its patch expects, and returns the column's [Head]
-	// afterwards. It writes in tx, an engine.Execer. If tx is nil, it commits before it returns.
+	// afterwards. It writes in tx, an engine.Execer. If tx is nil, it commits before it returns. A cancelled job then
+	// still keeps the revision, and Swap returns its head together with the error.
 	Swap(ctx context.Context, tx any, next *Revision) (head string, err error)
 	// Retryable reports whether err, which may be nil, is an outage or a rejected login that the lease
 	// has outlasted so far.

@@ -100,7 +100,10 @@ func (st *stepStore) Swap(ctx context.Context, tx any, next *steplog.Revision) (
 		st.r.recorder.countStep()
 	}
 	if within == nil && (errors.Is(err, settle.ErrCancelled) || errors.Is(err, settle.ErrLeaseLost)) {
-		err = errors.Join(err, st.keepIfCancelled(ctx, next.Patch))
+		kept, keepErr := st.keepIfCancelled(ctx, next.Patch)
+		if err = errors.Join(err, keepErr); kept {
+			head = next.Head()
+		}
 	}
 	return head, err
 }
@@ -124,12 +127,13 @@ func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.V
 
 // keepIfCancelled stores a step that has finished while its job was cancelled, so that a resumed job does not
 // repeat it. It changes nothing if the job is in another state, or if anyone else has written its steps.
-func (st *stepStore) keepIfCancelled(ctx context.Context, p steplog.Patch) error {
+func (st *stepStore) keepIfCancelled(ctx context.Context, p steplog.Patch) (kept bool, err error) {
 	s := st.r.sess
 	vs := s.valuesOf(st.r)
 	vs.Patch = schema.ValuesOfPatch(p)
 	write := s.stmts.Steps.WriteCancelled
-	return st.run(ctx, nil, driver.Step{SQL: write.SQL, Args: write.Args(&vs), ByID: true})
+	err = st.run(ctx, nil, driver.Step{SQL: write.SQL, Args: write.Args(&vs), ByID: true, Touched: func(rows int64) { kept = rows > 0 }})
+	return kept && err == nil, err
 }
 
 // Origin implements [workflow.Row].
