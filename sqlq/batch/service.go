@@ -176,7 +176,9 @@ func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 	var orphansErr error
 	if s.child.used.Load() {
 		began := time.Now()
-		orphansErr = s.cancelOrphans(ctx)
+		if orphansErr = s.cancelOrphans(ctx); orphansErr == nil {
+			orphansErr = s.cancelBelowDead(ctx)
+		}
 		pause = max(pause, min(orphanRest*time.Since(began), maxRest))
 	}
 	poll, end := database.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
