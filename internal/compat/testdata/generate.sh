@@ -19,7 +19,7 @@ build() {
     # The current versions of the dependencies are already in the build cache.
     git -C ../../.. archive HEAD '*go.mod' '*go.sum' go.work go.work.sum | tar -x -C "$tree"
   fi
-  [[ $program == writer || $program == appwriter ]] || cp rabbit_export.go "$tree/rabbit"
+  [[ $program == writer || $program == appwriter || $program == stepwriter ]] || cp rabbit_export.go "$tree/rabbit"
   mkdir -p "$tree/$program"
   cp "$@" "$tree/$program"
   go -C "$tree/$program" build -o "$program" .
@@ -72,6 +72,13 @@ c64febf6 stored
 2afeb814 linked
 4aa82902 services linked
 EOF
+
+for kind in "${!dsn[@]}"; do
+  file=steps-4aa82902-$kind.sql
+  [[ ! -e $file ]] || continue
+  build 4aa82902 stepwriter stepwriter/steps.go appwriter/main.go writer/dump.go
+  write_tables "$file" 4aa82902 stepwriter "$kind"
+done
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
 # and further files of that writer.
