@@ -67,6 +67,7 @@ func (s setup) tablePrefix() string {
 // workerApp hides the queue type of an app.
 type workerApp struct {
 	*app.Base
+	flows     *app.Base // nil without workflows
 	scheduler *schedule.Scheduler
 	migrate   func(context.Context) error
 	addQueue  func()
@@ -108,14 +109,21 @@ func newAppOn[Q app.Queue](w *worker, db app.DB[Q]) (*workerApp, error) {
 		Message: startJob.Periodic(func(at time.Time) time.Time { return at }),
 	})
 	store := a.ScheduleStore(db.Queue(w.storedTarget()))
+	migrating := a
+	var flows *app.Base
+	if w.Config.has(workflows) { // that app has the same tables, and one more
+		migrating = newFlowApp(w, db, c)
+		flows = migrating.Base
+	}
 	migrate := func(ctx context.Context) error {
-		if err := a.Migrate(ctx, store.Migrations()); err != nil {
+		if err := migrating.Migrate(ctx, store.Migrations()); err != nil {
 			return err
 		}
 		return putStored(ctx, store)
 	}
 	return &workerApp{
 		Base:      a.Base,
+		flows:     flows,
 		scheduler: a.Scheduler,
 		migrate:   migrate,
 		addQueue:  func() { a.Queue(w.Name, w.workers(), w.queueOptions()...) },

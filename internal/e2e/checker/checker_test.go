@@ -60,7 +60,8 @@ func TestHistory(t *testing.T) {
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
 		numbers := make(map[feature]int)
-		for i, c := range withLostHosts(seed, slices.Concat(appRuns, slowRuns(seed), lostHostRuns(seed), runsOf(seed), rabbitRuns, defaultRuns)) {
+		configs := withLostHosts(seed, slices.Concat(appRuns, slowRuns(seed), lostHostRuns(seed), runsOf(seed), rabbitRuns, defaultRuns))
+		for i, c := range append(configs, workflowRuns...) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return
@@ -69,6 +70,9 @@ func TestHistory(t *testing.T) {
 			backend := c[0]
 			numbers[backend]++
 			name := fmt.Sprintf("%d.%s.%d", seed, backendNames[backend], numbers[backend])
+			if c.has(workflows) {
+				name += ".workflows"
+			}
 			basic := isBasicRun(backend, numbers[backend])
 			runs.Go(func() {
 				defer func() { <-slots }()

@@ -17,4 +17,4 @@ var defaultRuns = []config{
 }
 
 // inRelease reports whether the last release knows every feature of c.
-func (c config) inRelease() bool { return !c.has(ownDeadLetter, longDelays, singleAttempt) }
+func (c config) inRelease() bool { return !c.has(ownDeadLetter, longDelays, singleAttempt, workflows) }

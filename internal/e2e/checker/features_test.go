@@ -108,6 +108,9 @@ const (
 	lostHosts       feature = "hosts that vanish"
 	regularSchedule feature = "a regular schedule" // only with appOn, on a table
 
+	// This occurs only in workflowRuns.
+	workflows feature = "signals and child jobs"
+
 	// This occurs only in TestHistory_WithLaggingReads.
 	laggingReads feature = "a lagging standby"
 )

@@ -117,6 +117,9 @@ func (w *worker) run(ctx context.Context) error {
 		}
 		rt = w.app.Runtime
 		run = w.app.Run
+		if w.Config.has(workflows) {
+			run = w.app.runWithFlows
+		}
 	}
 	rt.Observer = w.journal
 	rt.StartTimeout = 2 * time.Minute

@@ -63,6 +63,11 @@ func (w *workload) run() {
 		w.finish()
 		return
 	}
+	if c.has(workflows) {
+		w.runWorkflows()
+		w.finish()
+		return
+	}
 	if w.chance(2) && !c.has(slowDatabase) {
 		w.poison[1+w.random.IntN(backlog)] = true
 	}

@@ -115,6 +115,8 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Limit.Rate = float64(n)
 		case "note":
 			e.Note = value
+		case "of":
+			e.Subject = value
 		case "state":
 			e.Record.State = value
 		case "attempts":
@@ -348,6 +350,14 @@ var doctored = []struct {
 	{slowRule, "cancelled job", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 o=drop interrupted", "cancel 1", "info"},
 	{slowRule, "shutdown", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 interrupted", "stop", "info"},
 	{slowRule, "time limit", coversSlowness, "put 1 seconds=1; start 1 seconds=1; slow 2s; wait %s; end 1 interrupted", "1s", "900ms"},
+	{"every workflow ends", "hangs", Model{}, "flow-enqueued of=a; flow-succeeded of=%s", "a", "b"},
+	{repeatRule, "two results", Model{}, "flow-saw of=a note=1; flow-saw of=b note=2; flow-saw of=a note=%s", "1", "2"},
+	{repeatRule, "two writes", Model{}, "flow-written of=a count=%s", "1", "2"},
+	{repeatRule, "no write", Model{}, "flow-written of=a count=%s", "1", "0"},
+	{signalRule, "second value", Model{}, "flow-signal of=a note=1; flow-signal of=a note=2; flow-received of=a note=%s", "1", "2"},
+	{signalRule, "another job's", Model{}, "flow-signal of=%s note=1; flow-received of=a note=1", "a", "b"},
+	{"a cancellation reaches the descendants", "one waits", Model{}, "flow-stopped of=a count=%s", "0", "1"},
+	{"a resume revives a child at most once", "twice", Model{}, "flow-resume of=a; flow-resume of=b; flow-failures of=a count=%s", "2", "3"},
 	{lostHostRule, "late", Model{}, "up p=2; kill; down; vanish; rounds %s p=2; freed", "399", "400"},
 	{lostHostRule, "never", Model{}, "up p=2; kill; down; vanish; %s; rounds 400 p=2", "freed", "info"},
 	{
@@ -358,6 +368,10 @@ var doctored = []struct {
 }
 
 const oneStartRule = "an attempt limit of 1 allows one start"
+
+const repeatRule = "a workflow repeats no finished step or child"
+
+const signalRule = "the first signal wins"
 
 const lostHostRule = "the transactions of a lost host end"
 

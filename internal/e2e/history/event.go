@@ -50,6 +50,19 @@ const (
 	ScheduleResuming Kind = "schedule-resuming" // before Scheduler.Resume is called
 )
 
+// Events of workflows. Subject names the workflow, one of its jobs, or a fact about that job.
+const (
+	FlowEnqueued  Kind = "flow-enqueued"  // after the workflow was enqueued
+	FlowSucceeded Kind = "flow-succeeded" // after it was seen to have succeeded
+	FlowResume    Kind = "flow-resume"    // before it is resumed
+	FlowStopped   Kind = "flow-stopped"   // after the wait for its cancellation, with Count descendants unfinished
+	FlowFailures  Kind = "flow-failures"  // after its child that always fails was seen to have Count stored failures
+	FlowSignal    Kind = "flow-signal"    // before the job is sent the value in Note
+	FlowReceived  Kind = "flow-received"  // after the job's wait returned the value in Note
+	FlowSaw       Kind = "flow-saw"       // after a handler learned an id, a key or a stored result, which is in Note
+	FlowWrite     Kind = "flow-written"   // after Count committed writes of the job's transactional step were seen
+)
+
 // Events of workers.
 const (
 	Start    Kind = "start"    // after the handler was called
@@ -120,6 +133,7 @@ type Event struct {
 	Delay    time.Duration `json:",omitempty"` // the shortest time until the next delivery
 	Err      string        `json:",omitempty"` // why the handler was cancelled or the settlement failed
 	Note     string        `json:",omitempty"`
+	Subject  string        `json:",omitempty"` // in the event of a workflow
 	Count    int           `json:",omitempty"`
 	Parent   int           `json:",omitempty"` // in a Close event, the number of the parent batch
 	Visible  []int         `json:",omitempty"` // the messages whose effects a Read saw
@@ -198,6 +212,7 @@ func (e Event) String() string {
 		}
 	}
 	add(e.ID != 0, "message", e.ID)
+	add(e.Subject != "", "subject", e.Subject)
 	add(e.Process != 0, "process", e.Process)
 	add(e.Attempt != 0, "attempt", e.Attempt)
 	add(e.Outcome != "", "outcome", e.Outcome)

@@ -128,6 +128,7 @@ func (h *History) Append(e Event) {
 	case Tick:
 		h.tick(p, at)
 	case Vanish, Freed, SchedulePaused, ScheduleResuming:
+	case FlowEnqueued, FlowSucceeded, FlowResume, FlowStopped, FlowFailures, FlowSignal, FlowReceived, FlowSaw, FlowWrite:
 	case Early, Handover, Info, Remove, Close, Finished, Migrate, Migrated, RunAtStart, SecondAccepted, SecondRan, Misrouted, ScheduledRan:
 	default:
 		h.appendToMessage(e, p, at)
