@@ -217,7 +217,9 @@ func TestMigrate_CreatesTheTableOfChildrenOnlyAfterUse(t *testing.T) {
 	db := openSQLite(t)
 	a, _ := migrated(t, db, app.Config{})
 	assert.Zero(t, sqltest.One[int64](t, db.Database(), "SELECT count(*) FROM sqlite_schema WHERE name = 'jobs_children'"))
+	before := len(a.Migrations())
 	a.Router.Use(flow)
+	assert.Len(t, a.Migrations(), before, "a further element would renumber the tables that a program appends")
 	a.Queue("main", 1)
 	assert.ErrorContains(t, a.Run(bounded(t)), "call Router.Use before the app's Migrate")
 }

@@ -35,6 +35,9 @@ func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
 	ctx = logs.With(ctx, a.Runtime.Logger)
 	db := a.db.Database()
 	sets := slices.Concat(a.Migrations(), more, a.storeMigrations())
+	if batch.ChildrenOf(a.batches.Batches).IsUsed() {
+		sets = append(sets, a.ChildMigrations())
+	}
 	timeout := cmp.Or(a.Runtime.StartTimeout, hook.DefaultStartTimeout)
 	var deadline time.Time // of the retries; an index build can take longer
 	retry := outage.Retry{
@@ -64,15 +67,18 @@ func isOutage(db *engine.Database, err error) bool {
 }
 
 // Migrations returns the steps that Migrate applies, with one set per kind of table. To apply them with
-// your own tool, pass them to [sqlq.Combine]. They omit a schedule store, so that adding one renumbers
-// nothing; append the store's Migrations yourself.
+// your own tool, pass them to [sqlq.Combine]. They omit a schedule store and the table for child jobs, so
+// that adding one renumbers nothing; append the store's Migrations or [App.ChildMigrations] yourself.
 func (a *App[Q]) Migrations() []sqlq.Migrations {
 	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
 	if a.table.Batch != "" {
 		all = append(all, a.batches.Migrations())
 	}
-	if children := batch.ChildrenOf(a.batches.Batches).Migrations(); children != nil {
-		all = append(all, children)
-	}
 	return all
+}
+
+// ChildMigrations returns the step that creates the table for child jobs. Migrate applies it after Router.Use of a
+// job type.
+func (a *App[Q]) ChildMigrations() sqlq.Migrations {
+	return batch.ChildrenOf(a.batches.Batches).Migrations()
 }

@@ -116,9 +116,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 		case "batch":
 			steps = batches.Migrations()
 		case "children":
-			children := batch.ChildrenOf(batches)
-			children.Use()
-			steps = children.Migrations()
+			steps = batch.ChildrenOf(batches).Migrations()
 		default:
 			steps = queue.Migrations()
 		}

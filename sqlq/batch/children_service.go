@@ -35,11 +35,11 @@ type childState struct {
 // Use makes the service of the Batches cancel and purge the children of jobs that have ended.
 func (c Children) Use() { c.bs.child.used.Store(true) }
 
-// Migrations returns the step that creates the table of children, or nil before Use.
+// IsUsed reports whether Use was called.
+func (c Children) IsUsed() bool { return c.bs.child.used.Load() }
+
+// Migrations returns the step that creates the table of children.
 func (c Children) Migrations() sqlq.Migrations {
-	if !c.bs.child.used.Load() {
-		return nil
-	}
 	t := c.bs.childrenTable(c.bs.Table().Schema)
 	all := t.Migrations(t.create)
 	all[0].Version = childrenVersion
@@ -85,7 +85,8 @@ func (s *store) checkChildrenTable(ctx context.Context) error {
 		return err
 	}
 	if len(found) == 0 {
-		missing := s.reject("", fmt.Sprintf("child jobs need the table %q", t.Name), "call Router.Use before the app's Migrate or Migrations, or run settle migrate -tables children; then grant access to that table")
+		missing := s.reject("", fmt.Sprintf("child jobs need the table %q", t.Name),
+			"call Router.Use before the app's Migrate, apply its ChildMigrations, or run settle migrate -tables children; then grant access to that table")
 		missing.Err = ErrNoTable
 		return missing
 	}
