@@ -206,7 +206,7 @@ func (s *store) cancelJobs(ctx context.Context, id, condition string) error {
 		progress := false
 		failed := error(nil)
 		for queue, rows := range byQueue {
-			result, err := s.jobs.WithQueue(queue).ChangeJobs(ctx, rows, sqlq.JobChange{Action: sqlq.JobCancel})
+			result, err := engine.CancelMembers(ctx, s.jobs, queue, id, rows)
 			if err != nil {
 				return err
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/settlemq/settle/internal/workflow"
+	"github.com/settlemq/settle/sqlq"
 )
 
 // This file declares what workflows need of a queue. Package admin implements it.
@@ -21,4 +22,10 @@ func (q *Queue) Resume(ctx context.Context, id string) error { return q.admin.Re
 // while a worker may hold the job. It is meant for package app.
 func DeliverSignal(ctx context.Context, table *Queue, signal workflow.Signal) error {
 	return table.admin.DeliverSignal(ctx, signal)
+}
+
+// CancelMembers cancels those jobs of a queue of the table that are still members of a batch. It is meant for
+// package batch.
+func CancelMembers(ctx context.Context, table *Queue, queue, batch string, ids []string) (sqlq.JobResult, error) {
+	return table.sibling(queue).admin.CancelMembers(ctx, batch, ids)
 }

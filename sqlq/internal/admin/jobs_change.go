@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,6 +47,8 @@ type bulkChange struct {
 	*jobs
 	sqlq.JobChange
 	result sqlq.JobResult
+	// memberOf, if set, is a job batch. A job that is not in it counts as gone.
+	memberOf string
 }
 
 // ChangeJobs applies one change to many jobs.
@@ -54,8 +57,18 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 	if c.Action == sqlq.JobDelete {
 		return q.eraseByID(ctx, ids, c)
 	}
+	return q.changeJobs(ctx, ids, c, "")
+}
+
+// CancelMembers cancels jobs if they are still members of a job batch. A resumed parent moves its
+// cancelled children to a new batch, where a process that has listed them earlier must not cancel them again.
+func (q *Queue) CancelMembers(ctx context.Context, batch string, ids []string) (sqlq.JobResult, error) {
+	return q.changeJobs(ctx, ids, sqlq.JobChange{Action: sqlq.JobCancel}, batch)
+}
+
+func (q *Queue) changeJobs(ctx context.Context, ids []string, c sqlq.JobChange, memberOf string) (sqlq.JobResult, error) {
 	j, err := q.jobs(ctx, "")
-	b := &bulkChange{jobs: j, JobChange: c, result: sqlq.JobResult{Total: len(ids)}}
+	b := &bulkChange{jobs: j, JobChange: c, result: sqlq.JobResult{Total: len(ids)}, memberOf: memberOf}
 	if err == nil {
 		err = b.validate()
 	}
@@ -241,10 +254,13 @@ func (b *bulkChange) unfinishedAmong(ctx context.Context, ex driver.Execer, ids 
 		key = l.Out(schema.RoleUnique, "t")
 	}
 	text := fmt.Sprintf("SELECT %s, %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, "t"), b.statusFields(), key, schema.TableByID(l), l.Among("t"), schema.ListedRows(l))
+	if b.memberOf != "" {
+		text += " AND " + unindexed(b.q.batchColumn(l)+" = :batch")
+	}
 	if lock {
 		text += " FOR UPDATE SKIP LOCKED"
 	}
-	text, args, err := schema.Bind(db.Dialect, text, schema.Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "now": time.Now().UnixMicro()})
+	text, args, err := schema.Bind(db.Dialect, text, schema.Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "batch": b.memberOf, "now": time.Now().UnixMicro()})
 	if err != nil {
 		return nil, err
 	}
@@ -272,6 +288,11 @@ func (b *bulkChange) alone(ctx context.Context, id string) error {
 	var skipped error
 	change := a.make
 	a.make = func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
+		if b.memberOf != "" {
+			if members, err := b.unfinishedAmong(ctx, ex, []any{vs.ID}, false); len(members) == 0 {
+				return 0, cmp.Or(err, sqlq.ErrNotFound)
+			}
+		}
 		var c candidate
 		if _, err := driver.QueryOne(ctx, ex, status.SQL, status.Args(vs), &c.state, &c.Attempt); err != nil {
 			return 0, err
