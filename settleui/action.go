@@ -33,7 +33,7 @@ var (
 	}
 	cancelJobs = &button{
 		kind: action.Cancel, Verb: "Cancel", Ask: "Cancel %s", Noun: "job", Did: "cancelled",
-		Effect: "Cancelled jobs never run again, and a running handler's context is cancelled. This cannot be undone.",
+		Effect: "Cancelled jobs never run again unless you resume each one, and a running handler's context is cancelled.",
 	}
 	redrive = &button{
 		kind: action.Redrive, Verb: "Redrive", Ask: "Redrive %s", Noun: "dead letter", Did: "redriven",
