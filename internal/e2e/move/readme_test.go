@@ -148,18 +148,22 @@ func goBlocks(t *testing.T, path string) (blocks []string) {
 }
 
 func TestPrograms_ShareTheReadmesJob(t *testing.T) {
-	program := goBlocks(t, page)[0]
-	definition := regexp.MustCompile(`(?s)type Email .*?\n}\n`).FindString(program)
-	enqueue := regexp.MustCompile(`Welcome\.Enqueue\(.*?\)`).FindString(program)
+	readme := goBlocks(t, "../../../docs/sql.md")[0]
+	blocks := goBlocks(t, page)
+	assert.Contains(t, strings.ReplaceAll(readme, "\n\t", "\n"), blocks[0])
+
+	definition := regexp.MustCompile(`(?s)type Email .*?\n}\n`).FindString(readme)
+	enqueue := regexp.MustCompile(`Welcome\.Enqueue\(.*?\)`).FindString(readme)
 	for _, part := range []string{definition, enqueue} {
 		require.NotEmpty(t, part)
+		assert.Contains(t, blocks[1], part)
 		assert.Contains(t, read(t, "readme_test.go"), part)
 	}
 }
 
 func TestPrograms_CompileForEachBroker(t *testing.T) {
 	t.Parallel()
-	rabbit := goBlocks(t, page)[0]
+	rabbit := goBlocks(t, page)[1]
 	programs := map[string]string{"rabbit": rabbit}
 	for _, row := range regexp.MustCompile("(?m)^\\| `(\\w+)` \\| `(.*?)` \\| `(.*?)` \\|$").FindAllStringSubmatch(read(t, page), -1) {
 		source := strings.Replace(rabbit, "settle/rabbit", "settle/"+row[1], 1)
