@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -131,7 +132,20 @@ func (x *execution) boundSnooze(o settle.Outcome, hasSteps bool) settle.Outcome 
 	if o.Action() == settle.ActionSnooze && x.expiresWithin(o.Delay()) && (hasSteps || steplog.Resumed(x.native)) {
 		return settle.DeadLetter(x.snoozedPastExpiry())
 	}
+	if o.Action() == settle.ActionSnooze {
+		record.ExplainSnooze(x.native, snoozeText(x.returned))
+	}
 	return o
+}
+
+// snoozeText returns the text that err adds to the snooze that it wraps, or "".
+func snoozeText(err error) string {
+	snooze, ok := errors.AsType[*settle.SnoozeError](err)
+	if !ok {
+		return ""
+	}
+	before, after, _ := strings.Cut(err.Error(), snooze.Error())
+	return strings.Trim(strings.TrimRight(before, ": \n")+after, ": \n")
 }
 
 func (x *execution) expiresWithin(d time.Duration) bool {

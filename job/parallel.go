@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/internal/workflow"
 )
@@ -59,6 +60,7 @@ func Parallel(ctx context.Context, functions ...func(ctx context.Context) error)
 // failureOf ends a function of Parallel that has returned err. It returns nil if the function has succeeded or waits.
 func (c *stepCall) failureOf(inner *branch, err error) error {
 	s := c.stepper
+	text := snoozeText(err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	err = c.join(inner, err)
@@ -73,6 +75,7 @@ func (c *stepCall) failureOf(inner *branch, err error) error {
 		if test, ok := s.execution.native.(workflow.SnoozeNoter); ok {
 			test.NoteSnooze()
 		}
+		record.ExplainSnooze(s.execution.native, text)
 		_ = c.stopLocked("has a function that snoozes", time.Now().Add(snooze.Delay)) // Parallel returns the branch's error
 	}
 	return nil

@@ -161,6 +161,11 @@ func (t *Type[T]) Work(r Routes, handler func(ctx context.Context, args T, d *se
 
 // Snooze returns the error that makes a Work handler postpone its job by d. It is not a failure and
 // spends no attempt; see [settle.Snooze].
+//
+// To say why the job waits, wrap the error. A queue with the job record stores the text, and the settle
+// command and the web UI show it:
+//
+//	return fmt.Errorf("the scan is not ready: %w", job.Snooze(time.Minute))
 func Snooze(d time.Duration) error { return &settle.SnoozeError{Delay: d} }
 
 // TxRouter is a [Router] for handlers that run in a transaction of type Tx, such as pgx.Tx or

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/hook"
 )
 
@@ -69,6 +70,7 @@ func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.O
 				"hint", "expected during a rolling deploy; otherwise register a handler for the type")
 		}
 		if !over {
+			record.ExplainSnooze(d.Native, "the worker has no handler for the job's type")
 			return snooze
 		}
 	}

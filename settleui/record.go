@@ -51,6 +51,7 @@ func (v visibility) newRecord(j *sqlq.Job) jobRecord {
 		a.Worker = cut(a.Worker, excerptSize)
 		a.Error = escapeBidi(a.Error)
 		a.Stack = escapeBidi(a.Stack)
+		a.Note = escapeBidi(a.Note)
 		r.Attempts = append(r.Attempts, attempt{a, ended})
 	}
 	log, err := steplog.Parse(j.Steps)

@@ -37,7 +37,8 @@ const (
 	FieldSteps Field = "steps"
 	// FieldResults is the result that a handler stores.
 	FieldResults Field = "results"
-	// FieldErrors is the errors and stack traces of jobs, and the errors of subscriptions and services.
+	// FieldErrors is the errors, stack traces and snooze texts of jobs, and the errors of subscriptions
+	// and services.
 	FieldErrors Field = "errors"
 )
 
@@ -185,6 +186,7 @@ func (v visibility) record(j sqlq.Job) *sqlq.Job {
 		for _, a := range history {
 			a.Error = v.cause(a.Error)
 			a.Stack = ""
+			a.Note = ""
 			j.History = append(j.History, a)
 		}
 	}

@@ -36,6 +36,8 @@ type Attempt struct {
 	Error string
 	// Stack is the stack trace if the handler panicked, cut at 3,000 bytes.
 	Stack string
+	// Note is the text that a handler has wrapped around its job.Snooze, cut at 500 bytes.
+	Note string
 	// AfterGap reports that attempts before this one were removed to limit the size of the history.
 	AfterGap bool
 }

@@ -43,6 +43,7 @@ type attempt struct {
 	Outcome  string    `json:"outcome,omitempty"`
 	Error    string    `json:"error,omitempty"`
 	Stack    string    `json:"stack,omitempty"`
+	Note     string    `json:"note,omitempty"`
 	AfterGap bool      `json:"after_gap,omitempty"`
 }
 
@@ -53,7 +54,7 @@ func recordOf(job *sqlq.Job) jobRecord {
 		r.StepsErr = err.Error()
 	}
 	for _, a := range job.History {
-		out := attempt{a.Number, a.Start.UTC(), nil, a.Worker, a.Outcome, a.Error, a.Stack, a.AfterGap}
+		out := attempt{a.Number, a.Start.UTC(), nil, a.Worker, a.Outcome, a.Error, a.Stack, a.Note, a.AfterGap}
 		if a.Outcome != "" {
 			out.Seconds = new(a.Duration.Seconds())
 		}
@@ -129,7 +130,7 @@ func recordText(job *sqlq.Job) string {
 			out.WriteString("  (attempts omitted)\n")
 		}
 		fmt.Fprintf(&out, "  %d  %s  %s  %s\n", a.Number, formatTime(a.Start), line(a.Worker, wide), line(outcomeText(job, i), wide))
-		for text := range strings.Lines(strings.TrimSpace(a.Error + "\n" + a.Stack)) {
+		for text := range strings.Lines(strings.TrimSpace(cmp.Or(a.Error, a.Note) + "\n" + a.Stack)) {
 			fmt.Fprintf(&out, "     %s\n", strings.TrimSuffix(text, "\n"))
 		}
 	}

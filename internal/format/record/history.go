@@ -27,6 +27,7 @@ const (
 	maxName  = 100 // of a host or an outcome
 	maxError = 2000
 	maxStack = 3000
+	maxNote  = 500
 )
 
 var worker = sync.OnceValue(func() string {
@@ -50,6 +51,7 @@ func StartLen(attempt int) int { return len(Start(0)) + len(strconv.Itoa(attempt
 type Ending struct {
 	Start, End            int64 // microseconds; a Start of 0 means the time of the claim
 	Outcome, Error, Stack string
+	Note                  string // why the handler snoozed
 }
 
 // Encode returns the text that ends an attempt's line.
@@ -64,6 +66,9 @@ func (e *Ending) Encode() string {
 	if e.Stack != "" {
 		out = appendString(append(out, `,"stack":`...), e.Stack, maxStack)
 	}
+	if e.Note != "" {
+		out = appendString(append(out, `,"note":`...), e.Note, maxNote)
+	}
 	return string(append(out, '}'))
 }
 
@@ -76,6 +81,7 @@ type Attempt struct {
 	Outcome  string
 	Error    string
 	Stack    string
+	Note     string
 	AfterGap bool
 }
 
@@ -102,7 +108,7 @@ func ParseHistory(history string) (all []Attempt) {
 		number, _ := strconv.Atoi(fields[2])
 		all = append(all, Attempt{
 			Number: number, Start: time.UnixMicro(end.Start), Duration: time.Duration(max(0, end.End-end.Start)) * time.Microsecond,
-			Worker: fields[1], Outcome: end.Outcome, Error: end.Error, Stack: end.Stack, AfterGap: gap,
+			Worker: fields[1], Outcome: end.Outcome, Error: end.Error, Stack: end.Stack, Note: end.Note, AfterGap: gap,
 		})
 		gap = false
 	}

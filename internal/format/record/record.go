@@ -38,6 +38,19 @@ func Of(native any) Writer {
 	return nil
 }
 
+// SnoozeExplainer is a [Writer] that stores why its delivery is snoozed.
+type SnoozeExplainer interface {
+	// ExplainSnooze replaces the text that a snooze stores with the attempt. Other outcomes ignore it.
+	ExplainSnooze(text string)
+}
+
+// ExplainSnooze calls the method of a Native value's Writer, if that is a [SnoozeExplainer].
+func ExplainSnooze(native any, text string) {
+	if e, ok := Of(native).(SnoozeExplainer); ok && text != "" {
+		e.ExplainSnooze(text)
+	}
+}
+
 // Timed is implemented by the Native value of a delivery that records when its handler runs.
 type Timed interface {
 	// HandlerRuns is called with true before the handler starts, and with false when it has returned.

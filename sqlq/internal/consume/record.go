@@ -31,6 +31,7 @@ type recorder struct {
 	mu                sync.Mutex // guards the fields below
 	started, returned time.Time  // of the handler; zero until then
 	result            string     // empty if there is none
+	note              string     // see [record.SnoozeExplainer]
 	progress          record.Progress
 	reported          bool        // the handler has set progress
 	timer             *time.Timer // non-nil while a write of progress is pending or running
@@ -89,6 +90,13 @@ func (c *recorder) SetResult(json []byte) error {
 		c.result = result
 	}
 	return err
+}
+
+// ExplainSnooze implements [record.SnoozeExplainer].
+func (c *recorder) ExplainSnooze(text string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.note = text
 }
 
 func (c *recorder) SetProgress(p record.Progress) {
@@ -196,6 +204,9 @@ func (c *recorder) values(e schema.Event, v settle.Verdict) *schema.RecordValues
 	if !c.started.IsZero() {
 		end.Start = c.started.UnixMicro()
 		end.End = end.Start + returned.Sub(c.started).Microseconds() // on the monotonic clock
+	}
+	if end.Outcome == "snoozed" {
+		end.Note = c.note
 	}
 	vs[schema.RecordEnding] = end.Encode()
 	if c.reported {
