@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
-	"github.com/settlemq/settle/internal/ops/triage"
+	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -37,7 +37,7 @@ func readBroker(ctx context.Context, b brokerServer, ctl *control.Control, names
 	for _, name := range names {
 		place, complete := b.placeOf(name)
 		i := slices.IndexFunc(recorded, func(s control.Source) bool {
-			return s.Place.ControlName() == name || triage.DefaultName(s.Place) == place.ControlName()
+			return s.Place.ControlName() == name || controlname.Default(s.Place) == place.ControlName()
 		})
 		switch {
 		case i >= 0:

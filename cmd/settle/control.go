@@ -14,8 +14,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/internal/ops/spelling"
-	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -234,7 +234,7 @@ func (s *shell) resolve(ctx context.Context, all []control.Queue, name string) (
 	isTable := placeholderAddresses[kind] != ""
 	full, unqualified := s.controlNames(name)
 	if isTable {
-		full = triage.CurrentName(all, full, unqualified)
+		full = controlname.Current(all, full, unqualified)
 	}
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
 	if len(found) == 2 && found[0].Known != found[1].Known {

@@ -16,8 +16,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/internal/ops/search"
-	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -226,7 +226,7 @@ func (s *shell) loadAttemptLimits(ctx context.Context, queues ...*jobQueue) {
 		fleet, _ := ctl.Fleet(ctx, control.FleetOptions{})
 		for _, q := range queues {
 			q.fleet = fleet
-			q.controlName = triage.StoredName(known, recorded, q.Place())
+			q.controlName = controlname.Stored(known, recorded, q.Place())
 		}
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/format/tableprefix"
-	"github.com/settlemq/settle/internal/ops/triage"
+	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -172,7 +172,7 @@ func (t *sqlBackend) findQueue(ctx context.Context, name string, known []control
 	if err != nil {
 		return "", false
 	}
-	stored := triage.CurrentName(known, control.NameOf(q), q.Place().Queue)
+	stored := controlname.Current(known, control.NameOf(q), q.Place().Queue)
 	return "", slices.ContainsFunc(known, func(q control.Queue) bool { return q.Known && q.Name == stored })
 }
 

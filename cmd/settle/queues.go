@@ -13,6 +13,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/internal/ops/display"
 	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/sqlq"
@@ -58,7 +59,7 @@ func (s *shell) printQueues(ctx context.Context, t *sqlBackend) error {
 		if err != nil {
 			return err
 		}
-		state := shared[triage.CurrentName(slices.Collect(maps.Values(shared)), q.Place().ControlName(), q.Place().Queue)]
+		state := shared[controlname.Current(slices.Collect(maps.Values(shared)), q.Place().ControlName(), q.Place().Queue)]
 		row := table.Row{shownName(name)}
 		atLeast := []sqlq.JobState{}
 		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/internal/ops/triage/stored"
@@ -121,7 +122,7 @@ func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport
 	depths, errs := triage.Depths(ctx, queues)
 	for i, q := range queues {
 		r.fail(errs[i])
-		r.addDepth(triage.StoredName(r.known, recorded, q.Source.Place()), q, depths[i])
+		r.addDepth(controlname.Stored(r.known, recorded, q.Source.Place()), q, depths[i])
 	}
 	for name, table := range found.backends {
 		stalled, err := table.batchAttention(ctx)

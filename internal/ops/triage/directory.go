@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -58,7 +59,7 @@ func (c consumers) usesIn(table sqlq.Browser) map[string]action.Use {
 	byGroup := make(map[string]action.Use)
 	for _, q := range c.known {
 		for _, group, more := strings.Cut(q.Name, "/"); more && q.Known; _, group, more = strings.Cut(group, "/") {
-			if p := table.WithQueue(group).Place(); p.ControlName() == q.Name || StoredName(c.known, c.sources, p) == q.Name {
+			if p := table.WithQueue(group).Place(); p.ControlName() == q.Name || controlname.Stored(c.known, c.sources, p) == q.Name {
 				byGroup[group] = recorded[q.Name]
 				break
 			}

@@ -1,4 +1,5 @@
-package triage
+// Package controlname finds the name under which the control table has a queue.
+package controlname
 
 import (
 	"slices"
@@ -8,14 +9,12 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// This file finds the name under which the control table has a queue.
-
-// StoredName returns the name under which workers report a queue of a table.
-func StoredName(known []control.Queue, recorded []control.Source, p settle.Place) string {
-	name := CurrentName(known, p.ControlName(), p.Queue)
+// Stored returns the name under which workers report a queue of a table.
+func Stored(known []control.Queue, recorded []control.Source, p settle.Place) string {
+	name := Current(known, p.ControlName(), p.Queue)
 	var custom []string
 	for _, s := range recorded {
-		if s.Place.Control != "" && s.Place.Broker == p.Broker && DefaultName(s.Place) == p.ControlName() {
+		if s.Place.Control != "" && s.Place.Broker == p.Broker && Default(s.Place) == p.ControlName() {
 			custom = append(custom, s.Place.Control)
 		}
 	}
@@ -26,10 +25,10 @@ func StoredName(known []control.Queue, recorded []control.Source, p settle.Place
 	return name
 }
 
-// CurrentName returns the name under which the control table stores a queue of a table, whose consumers may
+// Current returns the name under which the control table stores a queue of a table, whose consumers may
 // name its schema although the caller does not, or the reverse. That is name if it is known. Otherwise it is
 // the only queue that adds a schema to name, or else unqualified, unless another schema has that queue too.
-func CurrentName(all []control.Queue, name, unqualified string) string {
+func Current(all []control.Queue, name, unqualified string) string {
 	if isKnown(all, name) {
 		return name
 	}
@@ -48,8 +47,8 @@ func CurrentName(all []control.Queue, name, unqualified string) string {
 	return name
 }
 
-// DefaultName returns the control name that a place would have without a custom one.
-func DefaultName(p settle.Place) string {
+// Default returns the control name that a place would have without a custom one.
+func Default(p settle.Place) string {
 	p.Control = ""
 	return p.ControlName()
 }
