@@ -221,12 +221,12 @@ func (v visibility) fleet(f *control.Fleet) {
 	}
 }
 
-// problemText returns a.Text. Some kinds end with an error after a colon, and others name limits.
+// problemText returns a.Text. Some kinds end with an error or paused keys after a colon, and others name limits.
 func (v visibility) problemText(a control.Attention) string {
 	seesLimits := v.Keys && v.Headers
 	switch a.Kind {
 	case symptom.Failing, symptom.Breaker, symptom.Paused:
-		if before, _, hasError := strings.Cut(a.Text, ": "); hasError && !v.Errors {
+		if before, _, quotes := strings.Cut(a.Text, ": "); quotes && (!v.Errors || a.Kind == symptom.Paused && !seesLimits) {
 			return before + "."
 		}
 	case symptom.Limited:

@@ -151,7 +151,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 	switch fresh := f.Now.Sub(e.Sampled) < lostAfter; {
 	case len(e.live) > 0:
 	case e.consumers > 0, e.running && !e.lost && !e.stopped: // a worker that does not report
-		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) {
+		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) && len(e.shared.KeyPauses) == 0 {
 			add(symptom.Stalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
 		}
 	case fresh && *e.Backlog > 0:
@@ -187,7 +187,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 	switch {
 	case !e.Trend.Growing:
 	case len(e.live) > 0 && !keepsGrowing(e.samples, e.patience()): // such as a single import
-	case !e.paused() && slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited }):
+	case !e.paused() && e.isLimited():
 		all = append(all, e.limitedAttention())
 	default:
 		add(symptom.Growing, "", "The backlog has reached %s and is %v.", backlogText(*e.Backlog), e.Trend)
@@ -202,6 +202,9 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 		add(symptom.Paused, "", "The queue is paused in all processes until it is resumed.")
 	default:
 		some(symptom.Paused, "The queue is paused", func(q WorkerQueue) bool { return q.Paused })
+	}
+	if pauses := e.shared.KeyPauses; len(pauses) > 0 {
+		all = append(all, Attention{Kind: symptom.Paused, Queue: e.Name, Text: "Some jobs are paused in all processes: " + nameFirst(pauses) + "."})
 	}
 	return all
 }

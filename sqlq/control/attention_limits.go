@@ -15,12 +15,22 @@ import (
 
 const maxNamedLimits = 3
 
+// hasPause reports whether the queue or one of its keys is paused.
+func (q Queue) hasPause() bool { return q.Paused || len(q.KeyPauses) > 0 }
+
+// isLimited reports whether a limit delays messages. Workers report a paused key as a limit, so only Usage can
+// tell while there is one.
+func (e *evidence) isLimited() bool {
+	return slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited }) &&
+		(len(e.shared.KeyPauses) == 0 || slices.ContainsFunc(e.shared.Usage, func(u Usage) bool { return u.AtLimit }))
+}
+
 // limitedAttention describes a backlog that keeps growing while a limit delays messages.
 func (e *evidence) limitedAttention() Attention {
 	a := Attention{Kind: symptom.Limited, Queue: e.Name, Severity: settle.SeverityInfo}
 	reached := e.shared.reachedLimits()
 	a.Text = fmt.Sprintf("Messages arrive faster than a limit admits them (%s). The backlog has reached %s and is %v.",
-		cmp.Or(nameLimits(reached), "Options.Rate"), backlogText(*e.Backlog), e.Trend)
+		cmp.Or(nameFirst(reached), "Options.Rate"), backlogText(*e.Backlog), e.Trend)
 	// A limit for each key or tenant exists to hold back the busiest, and Options.Rate is part of the program.
 	suspect := slices.ContainsFunc(reached, func(l Limit) bool { return l.By == ByQueue || l.By == ByType || l.Key != "" })
 	if suspect && keepsGrowing(e.samples, 3*e.patience()) && e.waitedFor(3*e.patience()) {
@@ -50,7 +60,8 @@ func (q Queue) reachedLimits() (reached []Limit) {
 	return reached
 }
 
-func nameLimits(all []Limit) string {
+// nameFirst describes the first few limits or pauses.
+func nameFirst[T fmt.Stringer](all []T) string {
 	var names []string
 	for _, l := range all[:min(len(all), maxNamedLimits)] {
 		names = append(names, l.String())
@@ -64,12 +75,12 @@ func nameLimits(all []Limit) string {
 // uncontrolled returns an item if q has a limit or a pause that no worker applies. e is nil if nothing
 // else is known about the queue.
 func uncontrolled(q Queue, e *evidence) []Attention {
-	if len(q.Limits) == 0 && !q.Paused || len(q.Usage) > 0 {
+	if len(q.Limits) == 0 && !q.hasPause() || len(q.Usage) > 0 {
 		return nil
 	}
 	setting := "pause"
 	if len(q.Limits) > 0 {
-		setting = "limit (" + nameLimits(q.Limits) + ")"
+		setting = "limit (" + nameFirst(q.Limits) + ")"
 	}
 	a := Attention{Kind: symptom.Uncontrolled, Queue: q.Name}
 	a.Text = fmt.Sprintf("The shared %s has no effect, because no worker with Runtime.Control consumes this queue. In every worker, use app.New with a database, or set Runtime.Control.", setting)

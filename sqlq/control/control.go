@@ -12,6 +12,7 @@
 //	err = a.Control.SetLimit(ctx, "orders", control.Limit{Concurrency: 20})
 //	err = a.Control.SetLimit(ctx, "orders", control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
 //	err = a.Control.PauseUntil(ctx, "orders", time.Now().Add(time.Hour))
+//	err = a.Control.PauseKey(ctx, "orders", control.KeyPause{By: control.ByKey, Key: "acme"})
 //
 // Without the app, create the table of [New], and set Runtime.Control to its result in every process.
 //

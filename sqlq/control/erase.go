@@ -35,7 +35,7 @@ const (
 
 // EraseJobData removes the data of jobs from the control table: the keys in [Usage], and the errors and message
 // IDs that workers have reported about their queues. Limits stay in force, and problems stay listed. A key
-// or an error appears again with the next job that has it. A Limit that was set for one key keeps that key.
+// or an error appears again with the next job that has it. A Limit or a pause for one key keeps that key.
 //
 // The app's DeleteJobs calls it. After DeleteJobsIn, call it once the transaction has committed. It needs SELECT
 // and UPDATE, and returns nil if the table does not exist. If MySQL denies access to the table's name, the
@@ -65,12 +65,15 @@ type replacement struct {
 	parent, id, old, new string
 }
 
-// eraseKeys replaces the keys in usage rows, except for job types and for keys with a limit of their own.
+// eraseKeys replaces the keys in usage rows, except for job types and for keys with their own limit or pause.
 func (c *Control) eraseKeys(ctx context.Context, queues []Queue) error {
 	named := make(map[scopeKey]bool)
 	for _, q := range queues {
 		for _, l := range q.Limits {
 			named[scopeKey{l.By, l.Key}] = true
+		}
+		for _, p := range q.KeyPauses {
+			named[scopeKey{p.By, p.Key}] = true
 		}
 	}
 	beginning := func(by, key text) string {

@@ -200,7 +200,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		of(name).addDepth(d, o.Consumers[name], f.Now)
 	}
 	for _, q := range shared {
-		if queues[q.Name] != nil || q.Paused && q.Known {
+		if queues[q.Name] != nil || q.hasPause() && q.Known {
 			of(q.Name).shared = q
 		}
 		f.Attention = append(f.Attention, uncontrolled(q, queues[q.Name])...)

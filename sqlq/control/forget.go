@@ -6,7 +6,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
-// Forget deletes what the table stores about a queue that was removed: its pause, its limits and their
+// Forget deletes what the table stores about a queue that was removed: its pauses, its limits and their
 // defaults, its exemption, and the record that it was consumed. A later queue of that name starts like a
 // new one. The queue's history and the reports of its workers expire by themselves.
 //
@@ -53,6 +53,7 @@ func (c *Control) forget(ctx context.Context, queue string) error {
 func clearSettings(q *queueState) error {
 	q.Paused = false
 	q.Until = 0
+	q.KeyPauses = nil
 	q.Limits = nil
 	q.Defaults = nil
 	return nil

@@ -58,7 +58,7 @@ func (c *Control) inherit(snap snapshot, q *queueState) (revision int64, err err
 // revisions. assumed has the names of a queue that is not registered.
 func (c *Control) effective(ctx context.Context, snap snapshot, id string, assumed queueState) (q queueState, revision int64, err error) {
 	q.Name = assumed.Name
-	if err := c.store.decode(id, snap.rows[id], &q); err != nil {
+	if err := c.store.decodeQueue(snap, id, &q); err != nil {
 		return q, 0, err
 	}
 	q.assumeFormer(assumed.Former)

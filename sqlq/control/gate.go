@@ -67,6 +67,9 @@ type queueGate struct {
 	syncErr   error
 	hasSynced bool      // a sync has written its changes
 	failing   time.Time // when the current outage began
+
+	paused       map[scopeKey]*scope // see gate_paused.go
+	pausedFields []By
 }
 
 // Join implements [settle.Control]. Only the runtime calls it.
@@ -201,7 +204,7 @@ func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery, received t
 	g := p.gate
 	g.mu.Lock()
 	p.decisions = append(p.decisions[:0], make([]hook.Decision, len(batch))...)
-	if len(g.rules.fields) == 0 {
+	if len(g.rules.fields)+len(g.paused) == 0 {
 		g.mu.Unlock()
 		return p.decisions
 	}
@@ -313,6 +316,11 @@ func (g *queueGate) competes(now time.Time) bool { return now.Sub(g.contested) <
 func (p *pass) findNeeds() {
 	g := p.gate
 	p.needs = p.needs[:0]
+	// A pause may last for days, so its messages must not reserve permits or tokens of other scopes.
+	if s := p.pausedScope(); s != nil {
+		p.needs = append(p.needs, need{s, 1})
+		return
+	}
 	for i, d := range p.batch {
 		if p.decisions[i].Kind != hook.Admitted {
 			continue
@@ -434,11 +442,11 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 			p.deferAll(time.Second)
 			return true
 		}
-		if s == nil || g.err() != nil {
+		if s == nil || g.err() != nil && !s.paused {
 			return g.request(p, now)
 		}
 		keyed := s.by != ByQueue
-		late := now.Sub(p.since) >= maxWait
+		late := s.paused || now.Sub(p.since) >= maxWait
 		s.markFull(now)
 		if keyed {
 			g.exclude(s, now)

@@ -24,7 +24,7 @@ const (
 func (g *queueGate) exclude(s *scope, now time.Time) {
 	switch {
 	case s.excluded:
-	case len(g.excluded) < maxExcluded:
+	case len(g.excluded) < maxExcluded+len(g.paused): // a paused key is not polled
 		s.excluded = true
 		s.deferredAfterwards = 0
 		g.excluded = append(g.excluded, s)
@@ -38,7 +38,7 @@ func (g *queueGate) exclude(s *scope, now time.Time) {
 func (g *queueGate) liftExclusions(now time.Time) {
 	before := len(g.excluded)
 	g.excluded = slices.DeleteFunc(g.excluded, func(s *scope) bool {
-		s.excluded = !s.limit.unlimited() && (s.waiters > 0 || s.full(1, now))
+		s.excluded = s.paused || !s.limit.unlimited() && (s.waiters > 0 || s.full(1, now))
 		return !s.excluded
 	})
 	g.announce = g.announce || len(g.excluded) != before

@@ -36,6 +36,14 @@ func (b By) keyOf(d *settle.Delivery) string {
 	return d.Headers.Get(b.header())
 }
 
+// label names the field for a person.
+func (b By) label() string {
+	if name, ok := strings.CutPrefix(string(b), headerPrefix); ok {
+		return fmt.Sprintf("header %q", name)
+	}
+	return string(b)
+}
+
 // header returns the field in the form of settle.Exclusion.Header.
 func (b By) header() string {
 	switch b {
@@ -82,7 +90,7 @@ type Limit struct {
 	By By
 	// Key restricts the limit to one value of By, and replaces the whole general limit for that value.
 	// With a Key, a limit without Concurrency and Rate exempts that value. To hold the value's messages
-	// back instead, set Concurrency to 1 and Rate to 0.0000001.
+	// back instead, use [Control.PauseKey].
 	Key string
 	// Concurrency is the most handlers that run at the same time. A batch counts once. Zero means no
 	// limit.
@@ -106,10 +114,7 @@ const (
 
 // String describes the limit, such as `per header "tenant": concurrency 2, 5/s`.
 func (l Limit) String() string {
-	field := string(l.By)
-	if name, ok := strings.CutPrefix(field, headerPrefix); ok {
-		field = fmt.Sprintf("header %q", name)
-	}
+	field := l.By.label()
 	scope := "per " + field
 	switch {
 	case l.By == ByQueue:

@@ -19,10 +19,13 @@ import (
 // none. A change to an unknown name is stored, and logs a warning with the closest known name.
 func NameOf(source settle.Source) string { return source.Place().ControlName() }
 
-// absorb adds the pause, the limits and their defaults of other. The longer pause and the lower limit apply.
+// absorb adds the pauses, the limits and their defaults of other. The longer pause and the lower limit apply.
 func (q *queueState) absorb(other queueState) {
 	if other.Paused {
 		q.extendPause(other.Until)
+	}
+	for _, p := range other.KeyPauses {
+		q.extendKeyPause(p)
 	}
 	for _, l := range other.Limits {
 		i, found := q.find(By(l.By), string(l.Key))
@@ -63,7 +66,7 @@ func (c *Control) statesIn(snap snapshot, ids ...string) (all []queueState, revi
 			continue
 		}
 		var state queueState
-		if invalid := c.store.decode(id, r, &state); invalid == nil {
+		if invalid := c.store.decodeQueue(snap, id, &state); invalid == nil {
 			all = append(all, state)
 			revision += r.revision
 		} else if len(ids) > 0 {

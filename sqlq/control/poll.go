@@ -157,6 +157,9 @@ var endedPauseTask = outage.Task{
 func (g *queueGate) removeEndedPause(ctx context.Context, dbNow int64) {
 	g.mu.Lock()
 	removed := g.state.removeEndedPause(dbNow)
+	if removed {
+		g.reconsider(dbNow)
+	}
 	g.mu.Unlock()
 	if !removed {
 		return
@@ -253,6 +256,12 @@ func (g *queueGate) configure(revision int64, state queueState, dbNow int64) {
 			g.syncNow(s)
 		}
 	}
+	g.reconsider(dbNow)
+}
+
+// reconsider applies the pauses of keys, and decides again on the waiting passes. The caller holds mu.
+func (g *queueGate) reconsider(dbNow int64) {
+	g.setKeyPauses(g.state.keyPausesAt(dbNow))
 	for _, p := range g.waiting {
 		p.addWaiter(-1)
 		p.findNeeds()

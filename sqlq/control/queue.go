@@ -32,6 +32,8 @@ type Queue struct {
 	// lasts until Resume.
 	Paused      bool
 	PausedUntil time.Time
+	// KeyPauses are the keys, job types and header values that are paused now, sorted by By and Key.
+	KeyPauses []KeyPause
 	// Limits are sorted by By and Key.
 	Limits []Limit
 	// Usage lists the 100 busiest limits and keys. It lags by up to a second.
@@ -69,6 +71,8 @@ type queueState struct {
 	// Defaults are the latest arguments of SetDefaultLimit. A limit that differs is an operator's.
 	Defaults []storedLimit `json:"defaults,omitempty"`
 	Pending  bool          `json:"pending,omitempty"` // see resolve.go
+
+	KeyPauses []storedPause `json:"-"` // in a row of their own; see pause_key.go
 }
 
 type storedLimit struct {
@@ -88,15 +92,20 @@ func (q *queueState) setPause(until int64) {
 
 // extendPause is like setPause, but keeps a pause that ends later.
 func (q *queueState) extendPause(until int64) {
-	if !q.Paused || q.Until != 0 && (until == 0 || until > q.Until) {
+	if !q.Paused || endsLater(until, q.Until) {
 		q.setPause(until)
 	}
 }
 
-// removeEndedPause removes a pause that has run out, and reports whether there was one.
+// endsLater compares the ends of two pauses, where 0 means until resumed.
+func endsLater(until, other int64) bool { return other != 0 && (until == 0 || until > other) }
+
+// removeEndedPause removes the pauses of the queue and its keys that have run out, and reports whether
+// there was one.
 func (q *queueState) removeEndedPause(now int64) bool {
+	ofKeys := q.removeEndedKeyPauses(now)
 	if !q.Paused || q.pausedAt(now) {
-		return false
+		return ofKeys
 	}
 	q.Paused = false
 	q.Until = 0
@@ -165,36 +174,56 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 		}
 		state := queueState{Name: text(queue)}
 		was := snap.rows[id]
-		if err := c.store.decode(id, was, &state); err != nil {
+		if err := c.store.decodeQueue(snap, id, &state); err != nil {
 			return err
 		}
 		if err := edit(&state); err != nil {
 			return err
 		}
-		encoded, err := json.Marshal(state)
+		changes, err := state.changes(snap, id)
 		if err != nil {
 			return err
 		}
-		if !state.Known && !state.Paused && len(state.Limits)+len(state.Defaults) == 0 { // forget a misspelled name
-			encoded = nil
-		}
-		if string(encoded) == was.state {
+		if len(changes) == 0 {
 			if lagging && !c.isCurrent(ctx, id, was) {
 				return errSeemsUnchanged
 			}
 			return nil
 		}
-		next := &change{parent: queuesParent, id: id, from: was.revision, state: string(encoded)}
-		if err := c.store.swap(ctx, []*change{next}); err != nil {
-			return err
+		write := c.store.swap
+		if len(changes) > 1 {
+			write = c.store.swapAll
 		}
-		if next.applied {
+		switch err := write(ctx, changes); {
+		case errors.Is(err, errChanged):
+		case err != nil:
+			return err
+		case changes[0].applied:
 			c.poller.wake()
 			return nil
 		}
 		ctxtime.Sleep(ctx, rand.N(time.Duration(try)*time.Millisecond))
 	}
 	return c.writesDiscarded()
+}
+
+// changes returns the writes that replace the queue's rows in snap with q. It returns none if they are equal.
+func (q *queueState) changes(snap snapshot, id string) (all []*change, err error) {
+	var own, keys []byte
+	if q.Known || q.Paused || len(q.Limits)+len(q.Defaults)+len(q.KeyPauses) > 0 { // else forget a misspelled name
+		own, err = json.Marshal(q)
+	}
+	if len(q.KeyPauses) > 0 && err == nil {
+		keys, err = json.Marshal(pausesState{q.KeyPauses})
+	}
+	if was := snap.pauses[pausesID(id)]; string(keys) != was.state {
+		all = append(all, &change{parent: pausesParent, id: pausesID(id), from: was.revision, state: string(keys)})
+	}
+	// Consumers watch only the revision of the queue's row, so a change of the pauses rewrites that row too.
+	if was := snap.rows[id]; string(own) != was.state || len(all) > 0 && own != nil {
+		all = append(all, &change{parent: queuesParent, id: id, from: was.revision, state: string(own)})
+	}
+	return all, err
 }
 
 // writesDiscarded returns the error after maxConflicts tries.
@@ -238,7 +267,7 @@ func (c *Control) pause(ctx context.Context, queue string, until time.Time, appl
 }
 
 // Resume ends the queue's shared pause. It does nothing if there is none, and does not end a pause
-// of [settle.Subscription.Pause].
+// of [settle.Subscription.Pause] or [Control.PauseKey].
 func (c *Control) Resume(ctx context.Context, queue string) error {
 	return c.changeNamed(ctx, queue, func(q *queueState) error {
 		q.Paused = false
@@ -378,6 +407,7 @@ func (c *Control) describe(ctx context.Context, ids ...string) ([]Queue, error) 
 			continue
 		}
 		q := Queue{Name: string(state.Name), Known: state.Known, Paused: state.pausedAt(snap.now), Limits: state.limits()}
+		q.KeyPauses = state.keyPausesAt(snap.now)
 		if q.Paused && state.Until != 0 {
 			q.PausedUntil = time.UnixMicro(state.Until)
 		}

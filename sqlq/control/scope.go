@@ -32,6 +32,8 @@ type scope struct {
 	id    string
 	limit Limit
 
+	paused bool // see gate_paused.go
+
 	running int // handlers that hold a permit
 	waiters int // passes that wait for this scope or another
 	peak    int // the most running since the last sync
@@ -90,12 +92,14 @@ func (s *scope) messages(now time.Time) int {
 }
 
 // admits reports whether a handler with n messages can start now.
-func (s *scope) admits(n int, now time.Time) bool { return s.permits(now) > 0 && s.messages(now) >= n }
+func (s *scope) admits(n int, now time.Time) bool {
+	return !s.paused && s.permits(now) > 0 && s.messages(now) >= n
+}
 
 // full reports whether the limit is known to be reached for a handler with n messages.
 func (s *scope) full(n int, now time.Time) bool {
 	if !s.synced {
-		return false
+		return s.paused
 	}
 	local := s.messages(now)
 	return s.permits(now)+s.morePermits == 0 || local < n && s.moreTokens < min(n-local, s.limit.burst())

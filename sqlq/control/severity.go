@@ -26,7 +26,7 @@ func (e *evidence) severityOf(kind settle.SymptomKind, now time.Time) settle.Sev
 	case symptom.Stalled:
 		return urgentIf(!e.paused())
 	case symptom.Growing: // otherwise the item of the cause decides
-		return urgentIf(len(e.live) > 0 && !e.paused())
+		return urgentIf(len(e.live) > 0 && !e.paused() && !e.shared.hasPause())
 	case symptom.DeadLetters:
 		dead := min(e.Recent.DeadLettered, int64(e.counted)) // counted falls after a redrive
 		return urgentIf(dead >= manyDeadLetters && dead > e.Recent.Completed+e.Recent.Dropped)

@@ -28,9 +28,9 @@ import (
 // lock is held while a process computes, and a frozen process blocks no other. The exception is
 // swapAll, whose transaction lasts until the client commits or the server ends it.
 //
-// A row whose parent is queuesParent is the queueState of one queue. Rows under workersParent,
-// historyParent, sourcesParent, usesParent and problemsParent hold reports.
-// Any other row is the usageState of one limit and key, and
+// A row whose parent is queuesParent is the queueState of one queue, and one under pausesParent has the
+// pauses of its keys. Rows under workersParent, historyParent, sourcesParent, usesParent and problemsParent hold
+// reports. Any other row is the usageState of one limit and key, and
 // its parent is the id of its queue. Names become digests in ids, which compare alike in every collation.
 
 const queuesParent = "queues"
@@ -127,6 +127,8 @@ type snapshot struct {
 	now   int64
 	took  time.Duration // the rows may be this much newer than now
 	whole bool          // it has all rows of its parent
+
+	pauses map[string]row // of a read of queuesParent: the rows under pausesParent of the same queues
 }
 
 // maxIDs is the most rows that one read or swap names.
@@ -140,6 +142,12 @@ func (s *store) read(ctx context.Context, parent string, ids ...string) (snapsho
 func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids ...string) (snapshot, error) {
 	args := schema.Args{"parent": parent}
 	condition := ""
+	if parent == queuesParent {
+		ids = slices.Clone(ids)
+		for _, id := range ids {
+			ids = append(ids, pausesID(id))
+		}
+	}
 	if len(ids) > 0 {
 		// The list is padded to a power of two, which bounds the number of prepared statements.
 		names := make([]string, 1<<bits.Len(uint(len(ids)-1)))
@@ -179,18 +187,26 @@ func (s *store) query(ctx context.Context, state, condition string, args schema.
 
 func (s *store) queryOn(ctx context.Context, ex driver.Execer, state, condition string, args schema.Args) (snapshot, error) {
 	snap := snapshot{rows: make(map[string]row)}
+	parents := "= :parent"
+	if args["parent"] == queuesParent {
+		parents = "IN (:parent, '" + pausesParent + "')"
+		snap.pauses = make(map[string]row)
+	}
 	began := time.Now()
 	ref, err := s.ref(ctx)
 	if err == nil {
-		query := fmt.Sprintf("SELECT id, revision, %s FROM %s WHERE parent = :parent%s UNION ALL SELECT '', %s, ''", state, ref, condition, s.Clock())
+		query := fmt.Sprintf("SELECT id, revision, %s FROM %s WHERE parent %s%s UNION ALL SELECT '', %s, ''", state, ref, parents, condition, s.Clock())
 		err = s.Query(ctx, ex, query, args, func(rows driver.Rows) error {
 			var id string
 			var r row
 			err := rows.Scan(&id, &r.revision, &r.state)
-			if id == "" {
+			switch {
+			case id == "":
 				snap.now = r.revision
 				s.skew.Store(int64(time.Until(time.UnixMicro(snap.now))))
-			} else {
+			case snap.pauses != nil && id == pausesID(id):
+				snap.pauses[id] = r
+			default:
 				snap.rows[id] = r
 			}
 			return err

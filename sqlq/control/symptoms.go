@@ -185,6 +185,11 @@ func (g *queueGate) inform(slots []slot, steps []tallies) {
 	for _, l := range g.rules.limits {
 		peers.Interval = max(peers.Interval, symptom.Interval(l.Rate, g.member.Batch))
 	}
+	// No reading says how many due messages are paused, so a backlog that stands still shows no stall.
+	if len(g.paused) > 0 {
+		depth.Due = 0
+		peers.Active = true
+	}
 	g.mu.Unlock()
 	g.member.Watch.Observe(depth, peers)
 }
