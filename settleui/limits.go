@@ -22,6 +22,7 @@ type limitedQueue struct {
 	Known         bool   // a consumer has used this name
 	Closest       string // the most similar known name, if this one is unknown
 	Pause         *sharedPause
+	PausedKeys    []pausedKey
 	Limits        []limitRow
 	Page          listPage // of the limits for single values
 	Searched      bool     // a search has selected them
@@ -84,6 +85,7 @@ func (v visibility) newLimitedQueue(q control.Queue, search string, skip, size i
 	at := address{View: "limits", Queue: q.Name}
 	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Closest: q.Closest, Pause: pauseOf(q), MayChange: mayChange}
 	view.Searched = search != ""
+	view.PausedKeys = v.findPauses(q, search)
 	at.Name = search
 	var shown []control.Limit
 	shown, view.Page = pageOf(v.findLimits(q.Limits, search), at, skip, size)
@@ -136,6 +138,8 @@ type controlPage struct {
 
 	PauseLengths         []figure
 	PauseFor, PauseUntil string
+	PauseInput           limitInput
+	PauseAsksSpaces      bool
 }
 
 // pauseLengths are the choices of the pause form: a duration, and its text.
@@ -174,6 +178,8 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 	case "pause":
 		view.PauseFor = r.PostFormValue("for")
 		view.PauseUntil = r.PostFormValue("until")
+		view.PauseInput = readPauseInput(r)
+		view.PauseAsksSpaces = errors.Is(rejected, errOuterSpaces)
 	}
 	h.render(w, statusOf(rejected), "control", view)
 }
@@ -184,7 +190,11 @@ func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at addre
 	defer cancel()
 	next := address{View: at.View, Queue: at.Queue, Name: at.Name, After: at.After}
 	var err error
-	switch {
+	switch paused := readPauseInput(r); {
+	case do == "pause" && paused.By+paused.Header+paused.Key != "":
+		err = h.pauseKey(ctx, r, at.Queue, paused)
+	case do == "resume value" && at.Limit:
+		err = h.resumeKey(ctx, at)
 	case do == "pause" || do == "resume":
 		err = h.pauseShared(r, at.Queue, do)
 	case do == "set limit":

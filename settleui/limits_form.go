@@ -83,6 +83,15 @@ func (in limitInput) checkEffect(l control.Limit) error {
 	return nil
 }
 
+// checkSpaces returns an error if the key has outer spaces that the operator has not confirmed.
+func (in limitInput) checkSpaces() error {
+	if search.Trim(in.Key) == in.Key || in.Confirmed == in.Key {
+		return nil
+	}
+	return inputError{fmt.Errorf("%w, so %q would not apply to %q; remove them, or confirm that they belong to it",
+		errOuterSpaces, cut(in.Key, excerptSize), cut(search.Trim(in.Key), excerptSize))}
+}
+
 // setLimit applies the form. If the address names a limit, the form edits it, and another key moves it.
 func (h *handler) setLimit(ctx context.Context, at address, in limitInput) error {
 	l, err := in.limit()
@@ -91,9 +100,9 @@ func (h *handler) setLimit(ctx context.Context, at address, in limitInput) error
 		return inputError{err}
 	case l.Key != "" && !h.sees.limitKeys(l.By): // its use would show whether the key exists
 		return h.sees.deny("a limit for one value")
-	case search.Trim(l.Key) != l.Key && in.Confirmed != l.Key && !at.namesLimit(l):
-		return inputError{fmt.Errorf("%w, so %q would not apply to %q; remove them, or confirm that they belong to it",
-			errOuterSpaces, cut(l.Key, excerptSize), cut(search.Trim(l.Key), excerptSize))}
+	}
+	if err := in.checkSpaces(); err != nil && !at.namesLimit(l) {
+		return err
 	}
 	moves := at.Limit && !at.namesLimit(l)
 	shared, err := h.control().Queue(ctx, control.Exactly(at.Queue))

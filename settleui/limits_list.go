@@ -76,6 +76,11 @@ func (v visibility) findLimits(all []control.Limit, search string) []control.Lim
 	return append(exact, others...)
 }
 
+// findsValue reports whether a search matches a value of q that has its own limit or pause.
+func (v visibility) findsValue(q control.Queue, search string) bool {
+	return len(v.findLimits(q.Limits, search))+len(v.findPauses(q, search)) > 0
+}
+
 // hasPagesOfLimits reports whether a queue's limits need more than one page. After an error it reports
 // false, and leaves the error to that page.
 func (h *handler) hasPagesOfLimits(ctx context.Context, queue string) bool {
@@ -84,7 +89,7 @@ func (h *handler) hasPagesOfLimits(ctx context.Context, queue string) bool {
 }
 
 // showLimits lists one page of the queues of the control table. A search selects a queue by its name, or
-// by the keys of its limits.
+// by the keys of its limits and pauses.
 func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
 	at := readAddress(r.URL.Query())
 	skip, err := checkQueueList(address{After: at.After})
@@ -98,7 +103,7 @@ func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	shared = slices.DeleteFunc(shared, func(q control.Queue) bool {
-		return !matchesSearch(q.Name, at.Name) && len(h.sees.findLimits(q.Limits, at.Name)) == 0
+		return !matchesSearch(q.Name, at.Name) && !h.sees.findsValue(q, at.Name)
 	})
 	view := struct {
 		frame
@@ -109,7 +114,7 @@ func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
 	shared, view.Page = pageOf(shared, view.At, skip, queuesShown)
 	for _, q := range shared {
 		search := at.Name
-		if len(h.sees.findLimits(q.Limits, search)) == 0 { // only the queue's name matches
+		if !h.sees.findsValue(q, search) { // only the queue's name matches
 			search = ""
 		}
 		view.Queues = append(view.Queues, h.sees.newLimitedQueue(q, search, 0, limitsPreviewed, view.MayChange))

@@ -14,12 +14,13 @@ import (
 type sharedPause struct {
 	Paused bool
 	Until  time.Time // zero: until it is resumed
+	Keys   int       // the number of single values that are paused
 
 	Class, Text string // the state if it is not paused; empty if the workers are unknown
 }
 
 func pauseOf(q control.Queue) *sharedPause {
-	return &sharedPause{Paused: q.Paused, Until: q.PausedUntil}
+	return &sharedPause{Paused: q.Paused, Until: q.PausedUntil, Keys: len(q.KeyPauses)}
 }
 
 // pauseQueue pauses or resumes q: in all processes with shared control, and otherwise in this one.

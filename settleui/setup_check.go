@@ -93,7 +93,9 @@ func (h *handler) uncontrolledQueues(ctx context.Context) (found []symptom.Findi
 	}
 	shared, err := h.options.Control.Queues(ctx)
 	for _, q := range h.subscribed() {
-		if slices.ContainsFunc(shared, func(s control.Queue) bool { return s.Name == q.Label && (s.Paused || len(s.Limits) > 0) }) {
+		if slices.ContainsFunc(shared, func(s control.Queue) bool {
+			return s.Name == q.Label && (s.Paused || len(s.Limits)+len(s.KeyPauses) > 0)
+		}) {
 			text := "This process ignores the queue's shared limit or pause. Use app.New with a database, or set Runtime.Control."
 			found = append(found, symptom.Finding{Kind: symptom.Uncontrolled, Source: q.Name, Text: text})
 		}

@@ -320,6 +320,9 @@ func (s *shell) resume(ctx context.Context, _ *cli.Command) error {
 		if !q.Paused {
 			done = "not paused"
 		}
+		if values := keyPausesText(q); values != "" {
+			done += "; still paused: " + values + ", which settle limits lists"
+		}
 		q.Paused = false
 		q.PausedUntil = time.Time{}
 		return s.applyControl(q, done, func() error { return ctl.Resume(ctx, control.Exactly(q.Name)) })
@@ -348,5 +351,7 @@ func pauseText(q control.Queue) string {
 	if !q.Paused {
 		return ""
 	}
-	return "until " + cmp.Or(formatTime(q.PausedUntil), "resumed")
+	return untilText(q.PausedUntil)
 }
+
+func untilText(end time.Time) string { return "until " + cmp.Or(formatTime(end), "resumed") }

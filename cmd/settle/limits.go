@@ -26,7 +26,7 @@ func (s *shell) limitsCommand() *cli.Command {
 	return s.command("limits", "show and change the concurrency and rate limits that all processes share", "", s.limitsList, nil,
 		s.command("list", "print pauses, limits and their current use", "[QUEUE]", s.limitsList, nil),
 		s.command("set", "add a limit, or replace the one with the same -by and -key", "QUEUE", s.limitsSet, limitFlags(
-			&cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation of a -key with outer spaces"},
+			outerSpacesFlag(),
 			&cli.StringFlag{Name: "concurrency", Usage: "run at most `N` handlers at the same time; none lifts this limit"},
 			&cli.StringFlag{Name: "rate", Usage: "start at most `N` messages per second, such as 0.5; none lifts this limit"},
 			&cli.StringFlag{Name: "burst", Usage: "with -rate: let `N` messages start together after an idle period; none sets the default"})),
@@ -35,6 +35,23 @@ func (s *shell) limitsCommand() *cli.Command {
 
 func dryRunFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "dry-run", Usage: "print the change; do not make it"}
+}
+
+func outerSpacesFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation of a -key with outer spaces"}
+}
+
+// confirmOuterSpaces asks whether the outer spaces of a -key belong to it. setting is "limit" or "pause".
+func (s *shell) confirmOuterSpaces(key, setting string) error {
+	trimmed := search.Trim(key)
+	if trimmed == key {
+		return nil
+	}
+	s.note("-key %q has outer spaces, so its %s does not apply to %q", key, setting, trimmed)
+	if s.dryRun {
+		return nil
+	}
+	return s.confirm("Set it anyway?")
 }
 
 // limitOf returns the limit that -by and -key name.
@@ -84,13 +101,8 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	if trimmed := search.Trim(l.Key); trimmed != l.Key {
-		s.note("-key %q has outer spaces, so its limit does not apply to %q", l.Key, trimmed)
-		if !s.dryRun {
-			if err := s.confirm("Set it anyway?"); err != nil {
-				return err
-			}
-		}
+	if err := s.confirmOuterSpaces(l.Key, "limit"); err != nil {
+		return err
 	}
 	return s.withQueue(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		if err := lossError(amounts.Losses(l, q.Limits)); err != nil {
@@ -171,7 +183,7 @@ func (s *shell) printLimits(queues []control.Queue) error {
 	return nil
 }
 
-// limitRows returns a row for each limit of a queue, and for each key that is using a general limit.
+// limitRows returns a row for each limit and paused value of a queue, and for each key that is using a general limit.
 func limitRows(q control.Queue) (rows []table.Row) {
 	var note string
 	if !q.Known {
@@ -211,7 +223,10 @@ func limitRows(q control.Queue) (rows []table.Row) {
 		}
 	}
 	if len(rows) == 0 {
-		return []table.Row{{shownName(q.Name), pauseText(q), "", "", "", "", "", "", "", cmp.Or(note, "no limits")}}
+		rows = []table.Row{{shownName(q.Name), pauseText(q), "", "", "", "", "", "", "", cmp.Or(note, "no limits")}}
+	}
+	for _, p := range q.KeyPauses {
+		rows = append(rows, table.Row{shownName(q.Name), untilText(p.Until), shownName(string(p.By)), shownName(p.Key), "", "", "", "", "", cmp.Or(note, "this value is paused")})
 	}
 	return rows
 }
@@ -226,5 +241,5 @@ func controlJSON(q control.Queue) map[string]any {
 	for i, u := range q.Usage {
 		usage[i] = map[string]any{"by": u.By, "key": u.Key, "running": u.Running, "waiting": u.Waiting, "at_limit": u.AtLimit}
 	}
-	return map[string]any{"queue": q.Name, "known": q.Known, "paused": q.Paused, "paused_until": utc(q.PausedUntil), "limits": limits, "usage": usage}
+	return map[string]any{"queue": q.Name, "known": q.Known, "paused": q.Paused, "paused_until": utc(q.PausedUntil), "key_pauses": keyPausesJSON(q), "limits": limits, "usage": usage}
 }

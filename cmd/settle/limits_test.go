@@ -109,7 +109,7 @@ func TestLimitRows_MarkAnExemptKey(t *testing.T) {
 }
 
 // These are the commands of "Hold one tenant back" in docs/shared-limits.md.
-func TestLimitsSet_HoldsOneTenantBack(t *testing.T) {
+func TestPause_HoldsOneTenantBack(t *testing.T) {
 	const backlog = 30
 	charge := job.Define[string]("charge")
 	for _, c := range []struct {
@@ -151,29 +151,29 @@ func TestLimitsSet_HoldsOneTenantBack(t *testing.T) {
 					}
 					time.Sleep(10 * time.Second)
 				}
-				limits := func(args string) {
-					result := call(t, "", strings.Fields("limits "+args+" orders")...)
+				command := func(args string) {
+					result := call(t, "", strings.Fields(args+" orders")...)
 					require.Zero(t, result.code, result.errs)
 					assert.Empty(t, result.errs)
 					time.Sleep(2 * time.Second) // the time in which a change takes effect
 				}
 				time.Sleep(time.Second)
 				if c.general != "" {
-					limits("set -by key " + c.general)
+					command("limits set -by key " + c.general)
 				}
 				enqueue("acme")
 				require.EqualValues(t, backlog, done["acme"].Swap(0))
 
-				limits("set -by key -key acme -concurrency 1 -rate 0.0000001 -burst none")
+				command("pause -by key -key acme")
 				enqueue("acme", "other")
 				assert.EqualValues(t, backlog, done["other"].Load())
 				stop()
 				orders, stop = deploy()
 				enqueue("other")
 				assert.EqualValues(t, 2*backlog, done["other"].Load())
-				assert.LessOrEqual(t, done["acme"].Load(), int64(1))
+				assert.Zero(t, done["acme"].Load())
 
-				limits("remove -by key -key acme")
+				command("resume -by key -key acme")
 				time.Sleep(5 * time.Second)
 				assert.EqualValues(t, backlog, done["acme"].Load())
 			})

@@ -62,7 +62,7 @@ func (s *shell) printQueues(ctx context.Context, t *sqlBackend) error {
 		state := shared[controlname.Current(slices.Collect(maps.Values(shared)), q.Place().ControlName(), q.Place().Queue)]
 		row := table.Row{shownName(name)}
 		atLeast := []sqlq.JobState{}
-		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused}
+		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused, "key_pauses": keyPausesJSON(state)}
 		f := s.formatWith(ctx, func(ctx context.Context) (int, error) { return triage.EstimateFromCounts(ctx, q, counts) })
 		f.addEstimate(value)
 		for _, c := range counts {
@@ -93,7 +93,7 @@ func (s *shell) printQueues(ctx context.Context, t *sqlBackend) error {
 			}
 		}
 		value["at_least"] = atLeast
-		rows = append(rows, append(row, pauseText(state)))
+		rows = append(rows, append(row, cmp.Or(pauseText(state), keyPausesText(state))))
 		if s.json {
 			if err := s.printJSON(value); err != nil {
 				return err

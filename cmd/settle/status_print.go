@@ -153,7 +153,8 @@ func (r *statusReport) nextStep(a control.Attention) string {
 		return "schedules"
 	case kind == symptom.Paused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && q.Paused }):
 		return "resume" + queue
-	case kind == symptom.Limited, kind == symptom.Uncontrolled:
+	case kind == symptom.Paused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && len(q.KeyPauses) > 0 }),
+		kind == symptom.Limited, kind == symptom.Uncontrolled:
 		return "limits list" + queue
 	case showDead && isTable:
 		return "jobs causes -state dead" + queue

@@ -48,7 +48,7 @@ func parse[N int | float64](n *N, name, text string, convert func(string) (N, er
 	*n, err = convert(text)
 	switch {
 	case err == nil && *n == 0 && name != "burst":
-		return fmt.Errorf("%s 0 is rejected; write %s; to stop the queue, pause it, and to hold one value back, give it the rate 0.0000001", name, valid)
+		return fmt.Errorf("%s 0 is rejected; write %s; to stop the queue or one value, pause it", name, valid)
 	case err != nil || !(*n > 0) || math.IsInf(float64(*n), 0):
 		return fmt.Errorf("%s %.40q is invalid; write %s", name, text, valid)
 	}
