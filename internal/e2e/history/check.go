@@ -50,6 +50,7 @@ var rules = []struct {
 	{"the concurrency limit holds", checkConcurrency},
 	{"the rate limit holds", checkRate},
 	{"a pause holds", checkPause},
+	{"no further job of a paused key starts", checkKeyPause},
 	{"ready work is not starved", checkProgress},
 	{"the record matches the runs", checkRecord},
 	{"a stored step does not run again", checkSteps},

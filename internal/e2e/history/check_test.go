@@ -109,6 +109,8 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Message.PeriodKey = value
 		case "seconds": // the job's time limit, or the time that a handler has
 			e.Message.TimeLimit = time.Duration(n) * time.Second
+		case "paused-key":
+			e.Limit.PausedKey = value
 		case "concurrency":
 			e.Limit.Concurrency = n
 		case "rate":
@@ -263,6 +265,10 @@ var doctored = []struct {
 	},
 	{"the rate limit holds", "window", Model{}, "limit rate=1; put 1; put 2; put 3; run 1; run 2; wait %s; run 3", "1s", "1ms"},
 	{"a pause holds", "late start", Model{}, "put 1; limit paused; rounds %s; run 1", "24", "25"},
+	{"no further job of a paused key starts", "late start", Model{}, "put 1 key=a; limit paused-key=a; rounds %s; run 1", "24", "25"},
+	{"no further job of a paused key starts", "other key", Model{}, "put 1 key=%s; limit paused-key=a; rounds 25; run 1", "b", "a"},
+	{"no further job of a paused key starts", "last release", Model{}, "limit paused-key=a; up p=2 %s; put 1 key=a; run 1 p=2", "released", ""},
+	{"ready work is not starved", "paused key", Model{}, "put 1 key=%s; limit paused-key=a; rounds 200; limit; run 1", "a", "b"},
 	{"ready work is not starved", "stall", Model{}, "put 1; rounds %s; run 1", "99", "101"},
 	{"ready work is not starved", "effect seen late", Model{Effects: TxEffects}, "put 1; %s; effect 1", "run 1; rounds 200", "rounds 200; run 1"},
 	{"ready work is not starved", "pause", Model{}, "put 1; limit %s; rounds 200; limit; run 1", "paused", ""},

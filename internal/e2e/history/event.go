@@ -197,6 +197,7 @@ type Limit struct {
 	Rate        float64 `json:",omitempty"`
 	Burst       int     `json:",omitempty"`
 	Paused      bool    `json:",omitempty"`
+	PausedKey   string  `json:",omitempty"` // a Message.Key
 }
 
 // causedBy reports whether the cause of a Settled or Dead event includes err.

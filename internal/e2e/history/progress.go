@@ -20,7 +20,7 @@ func checkProgress(h *History, report report) {
 		locked := false // checkLostHosts bounds this wait
 		for at, e := range h.Events[:min(h.ended(m), len(h.Events))] {
 			if e.Kind == Change {
-				paused = e.Limit.Paused
+				paused = e.Limit.Paused || e.Limit.pausesKey(m.Key)
 			}
 			if e.Kind == Vanish || e.Kind == Freed {
 				locked = e.Kind == Vanish
