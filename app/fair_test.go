@@ -56,3 +56,39 @@ func TestFairBy_NamesWhatWorksWhereItCannotApply(t *testing.T) {
 		})
 	}
 }
+
+func TestFairWeights_FailTheStartWithTheRemedy(t *testing.T) {
+	onQueue := func(weight int, options ...app.Option) func(*app.App[*sqlite.Queue]) {
+		return func(a *app.App[*sqlite.Queue]) {
+			a.Queue("imports", 1, append(options, app.FairWeights(map[string]int{"free": 1, "acme": weight}))...)
+		}
+	}
+	fair := app.FairBy(control.ByKey)
+	for reason, c := range map[string]struct {
+		fix string
+		add func(*app.App[*sqlite.Queue])
+	}{
+		`"acme" has the weight 0`:    {"from 1 to 1000", onQueue(0, fair)},
+		`"acme" has the weight -3`:   {"from 1 to 1000", onQueue(-3, fair)},
+		`"acme" has the weight 1001`: {"from 1 to 1000", onQueue(1001, fair)},
+		"the queue is not fair":      {"add app.FairBy", onQueue(3)},
+		"only to the queues of the app's table": {"App.Queue", func(a *app.App[*sqlite.Queue]) {
+			a.Consume(a.EnqueueOnly("imports"), 1, ack, app.FairWeights(map[string]int{"acme": 3}))
+		}},
+	} {
+		t.Run(reason, func(t *testing.T) {
+			db, err := sqlite.Open(sqltest.NewDatabase(t, sqltest.SQLite), sqlite.Options{})
+			require.NoError(t, err)
+			defer db.Close()
+			a := app.New(db, app.Config{Logger: new(logLines).logger()})
+			require.NoError(t, a.Migrate(t.Context()))
+			greet.Work(a.Router, succeed)
+			c.add(a)
+			var invalid *settle.ConfigError
+			require.ErrorAs(t, a.Run(t.Context()), &invalid)
+			assert.Equal(t, "FairWeights", invalid.Setting)
+			assert.Contains(t, invalid.Reason, reason)
+			assert.Contains(t, invalid.Fix, c.fix)
+		})
+	}
+}

@@ -3,6 +3,7 @@ package app
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -29,9 +30,10 @@ type Option func(*choices)
 
 // choices are the Options of one queue.
 type choices struct {
-	with []settle.Options
-	keep ages
-	fair *control.By // nil without FairBy
+	with    []settle.Options
+	keep    ages
+	fair    *control.By    // nil without FairBy
+	weights map[string]int // nil without FairWeights
 }
 
 // choose applies the options.
@@ -89,6 +91,31 @@ func FairBy(by control.By) Option {
 	return func(c *choices) { c.fair = &by }
 }
 
+// FairWeights gives the busy tenants of [FairBy] shares of the starts in proportion to their weights. A tenant
+// that is not listed has the weight 1, and an idle tenant's share goes to the others:
+//
+//	weights := app.FairWeights(map[string]int{"critical": 6, "default": 3, "low": 1})
+//	tasks := a.Queue("tasks", 20, app.FairBy(control.ByKey), weights)
+//
+// The map is copied, and repeated options add to it. Weights are not stored, so pass the same ones in every
+// process. Without FairBy, or if a weight is not between 1 and 1000, Run fails with a [*settle.ConfigError].
+//
+// The shares hold for up to ten busy tenants. Among more, the oldest backlog can exceed its share.
+//
+// A new job of a higher priority, or a job whose lease has expired, waits longer than without weights, because
+// the claim that finds it otherwise serves the oldest backlog. That claim is repeated only when the other
+// tenants have caught up. With the weights 6, 3 and 1, that usually takes up to 20 starts in a process. At worst,
+// each worker first starts about ten times as many jobs as the largest weight.
+func FairWeights(weights map[string]int) Option {
+	weights = maps.Clone(weights)
+	return func(c *choices) {
+		if c.weights == nil {
+			c.weights = make(map[string]int)
+		}
+		maps.Copy(c.weights, weights)
+	}
+}
+
 // settings are the effective settings of one queue.
 type settings struct {
 	settle.Options
@@ -131,6 +158,8 @@ func resolve(source settle.Source, workers int, d defaults, options []Option) (*
 		return invalid("FairBy", "it names no field", `pass control.ByKey or control.ByHeader("tenant")`)
 	case c.fair != nil && !d.fair:
 		return invalid("FairBy", "it applies only to the queues of the app's table", fairnessElsewhere(source))
+	case c.weights != nil && !d.fair:
+		return invalid("FairWeights", "it applies only to the queues of the app's table", fairnessElsewhere(source))
 	}
 
 	jobs := settle.JobOptions(workers, deadLetterName(source))

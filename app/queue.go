@@ -62,8 +62,12 @@ func (a *App[Q]) EnqueueOnly(name string) Q {
 func (a *App[Q]) consumedQueue(name string, options []Option) Q {
 	t := a.table
 	t.GroupValue = name
-	if by := choose(options).fair; by != nil {
-		t.FairBy = string(*by)
+	c := choose(options)
+	if c.fair != nil {
+		t.FairBy = string(*c.fair)
+	}
+	if c.weights != nil {
+		t.FairWeights = c.weights
 	}
 	return a.db.Queue(t)
 }

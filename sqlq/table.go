@@ -172,6 +172,10 @@ type Table struct {
 	//
 	// FairBy requires [Lease] and the built-in claim, and excludes FIFO. It changes nothing that is stored.
 	FairBy string
+	// FairWeights gives the busy tenants of FairBy shares of the starts in proportion to their weights, which
+	// range from 1 to 1000. A tenant that is not listed has the weight 1. In an app, use its option
+	// FairWeights, whose documentation has the details.
+	FairWeights map[string]int
 	// Statements replaces parts of the built-in SQL.
 	Statements Statements
 	// Events defines custom outcomes by name. If a handler returns [settle.Event], that event's SQL

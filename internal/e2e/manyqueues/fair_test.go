@@ -36,17 +36,17 @@ var importJob = job.Define[tenantJob]("import")
 // tenants is a database, and the jobs that its processes have started.
 type tenants struct {
 	t    *testing.T
-	open func(workers int, by control.By) (*app.Base, settle.Publisher, *control.Control)
+	open func(workers int, by control.By, options ...app.Option) (*app.Base, settle.Publisher, *control.Control)
 
 	mu      sync.Mutex // guards started
 	started []tenantJob
 }
 
-func fairApp[Q app.Queue](t *testing.T, db app.DB[Q], workers int, by control.By) (*app.Base, settle.Publisher, *control.Control) {
+func fairApp[Q app.Queue](t *testing.T, db app.DB[Q], workers int, by control.By, options []app.Option) (*app.Base, settle.Publisher, *control.Control) {
 	a := app.New(db, app.Config{Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))})
 	a.Runtime.StartTimeout = services.Patience(time.Minute)
 	require.NoError(t, a.Migrate(t.Context()))
-	return a.Base, a.Queue("imports", workers, app.FairBy(by)), a.Control
+	return a.Base, a.Queue("imports", workers, append(options, app.FairBy(by))...), a.Control
 }
 
 func onEachDatabase(t *testing.T, test func(*testing.T, *tenants)) {
@@ -58,20 +58,20 @@ func onEachDatabase(t *testing.T, test func(*testing.T, *tenants)) {
 				require.NoError(t, err)
 				t.Cleanup(func() { assert.NoError(t, db.Close()) })
 			}
-			test(t, &tenants{t: t, open: func(workers int, by control.By) (*app.Base, settle.Publisher, *control.Control) {
+			test(t, &tenants{t: t, open: func(workers int, by control.By, options ...app.Option) (*app.Base, settle.Publisher, *control.Control) {
 				switch kind {
 				case sqltest.SQLite:
 					db, err := sqlite.Open(url, sqlite.Options{BusyTimeout: time.Minute})
 					closeLater(db, err)
-					return fairApp(t, db, workers, by)
+					return fairApp(t, db, workers, by, options)
 				case sqltest.Postgres:
 					db, err := postgres.Open(url, postgres.Options{})
 					closeLater(db, err)
-					return fairApp(t, db, workers, by)
+					return fairApp(t, db, workers, by, options)
 				}
 				db, err := mysql.Open(url, mysql.Options{})
 				closeLater(db, err)
-				return fairApp(t, db, workers, by)
+				return fairApp(t, db, workers, by, options)
 			}})
 		})
 	}

@@ -2,6 +2,9 @@ package consume
 
 import (
 	"context"
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
@@ -14,8 +17,29 @@ import (
 
 var fairTask = outage.Task{Name: "finding the tenants of a fair queue", Effect: "jobs start in their usual order"}
 
-// fairField validates Table.FairBy, and returns the field that it names.
+// maxWeight keeps the wait of a higher priority bounded, because that grows with the largest weight.
+const maxWeight = 1000
+
+// checkWeights validates Table.FairWeights.
+func checkWeights(l *schema.Layout, source string) error {
+	if len(l.FairWeights) > 0 && l.FairBy == "" {
+		return schema.ConfigError(source, "FairWeights", "the queue is not fair, so it has no tenants to weigh",
+			"add app.FairBy(control.ByKey) or set Table.FairBy, or remove the weights")
+	}
+	for _, tenant := range slices.Sorted(maps.Keys(l.FairWeights)) {
+		if weight := l.FairWeights[tenant]; weight < 1 || weight > maxWeight {
+			return schema.ConfigError(source, "FairWeights", fmt.Sprintf("%q has the weight %d", tenant, weight),
+				fmt.Sprintf("use a weight from 1 to %d; to run jobs strictly before or after others, give them a priority", maxWeight))
+		}
+	}
+	return nil
+}
+
+// fairField validates Table.FairBy and its weights, and returns the field that it names.
 func fairField(l *schema.Layout, source string) (pick.Field, error) {
+	if err := checkWeights(l, source); err != nil {
+		return "", err
+	}
 	invalid := func(reason, fix string) (pick.Field, error) {
 		return "", schema.ConfigError(source, "FairBy", reason, fix)
 	}

@@ -116,6 +116,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	s := &session{settler: &settler{core: c}, claims: newClaims(c)}
 	if l.FairBy != "" {
 		s.claims.fair = s.claims.picker.FairBy(fairBy, r.Workers, r.Batch)
+		s.claims.fair.Weigh(l.FairWeights)
 	}
 	if transactional {
 		c.conns = cmp.Or(tx.conns, c.conns)

@@ -16,12 +16,14 @@ import (
 type Fair struct {
 	picker         *Picker
 	field          Field
-	workers, batch int // each worker takes up to batch rows
+	workers, batch int        // each worker takes up to batch rows
+	weighting      *weighting // nil without weights
 
 	backlog  atomic.Pointer[usualClaim] // the last usual claim that had rows, or nil without a backlog
 	missed   atomic.Bool                // a claim has found that one of its rows was gone
 	usual    mailbox[*usualClaim]
 	deferred mailbox[Job]
+	lost     mailbox[charges]
 
 	// Picker.searching guards the fields below.
 	rotations    map[Segment]*rotation
@@ -31,7 +33,8 @@ type Fair struct {
 
 const (
 	// A usual claim follows fairTurns claims in turn. Waiting newcomers and lost rows postpone it, until each
-	// worker has had maxPostponed jobs or batches. That bounds the wait of a higher priority.
+	// worker has had maxPostponed jobs or batches. That bounds the wait of a higher priority. Weights postpone it
+	// further; see [Fair.postponesUsual].
 	fairTurns    = 3
 	maxPostponed = 3
 
@@ -53,6 +56,7 @@ type Claim struct {
 	FieldMissing bool
 
 	excluded *exclusions
+	charged  charges
 }
 
 // usualClaim is the result of a claim in the usual order.
@@ -81,14 +85,18 @@ func (f *Fair) Next(ctx context.Context, n int) (Claim, error) {
 	}
 	defer s.end()
 	claim.excluded = s.set
+	if backlog := f.backlog.Load(); backlog != nil && f.weighting != nil {
+		f.rotationOf(s, backlog) // a new rotation must get the mail too
+	}
 	f.readMail(s)
 	if backlog := f.backlog.Load(); backlog != nil {
 		r := f.rotationOf(s, backlog)
 		postpones := r.newcomers.Len() > 0 || f.missed.Load()
-		if f.claims < fairTurns || postpones && f.rows+n <= maxPostponed*f.workers*f.batch {
+		if f.claims < fairTurns || postpones && f.rows+n <= maxPostponed*f.workers*f.batch || f.postponesUsual(r, backlog) {
 			claim.FieldMissing, err = f.takeTurns(ctx, s, r)
+			claim.charged = charges{r, s.charged}
 		} else if s.set == nil { // with exclusions, processes would keep competing for the same single row
-			claim.Limit = min(n, max(r.turnLength, f.batch)) // it is one more turn for the oldest backlog
+			claim.Limit = min(n, max(r.turnOf(1), f.batch)) // it is one more turn for the oldest backlog
 		}
 	}
 	claim.IDs = s.ids
@@ -115,6 +123,9 @@ func (f *Fair) Claimed(claim Claim, jobs []Job) {
 	if len(claim.IDs) > 0 {
 		if len(jobs) < len(claim.IDs) {
 			f.missed.Store(true)
+		}
+		if f.weighting != nil {
+			f.reportLost(claim.charged, jobs)
 		}
 		return
 	}
@@ -152,8 +163,11 @@ func (f *Fair) forget() {
 	}
 }
 
-// readMail applies the usual claims and the deferrals since the last search.
+// readMail applies the lost rows, the usual claims and the deferrals since the last search.
 func (f *Fair) readMail(s *search) {
+	for _, lost := range f.lost.takeAll() {
+		f.refund(lost)
+	}
 	for _, usual := range f.usual.takeAll() {
 		for _, row := range usual.rows {
 			f.fieldChecked = f.fieldChecked || row.tenant != ""
@@ -180,6 +194,10 @@ func (f *Fair) rotationOf(s *search, backlog *usualClaim) *rotation {
 		clear(f.rotations)
 	}
 	r := newRotation(in, f.field, s.now())
+	if f.weighting != nil {
+		r.weighting = f.weighting
+		r.absent = make(map[string]float64)
+	}
 	if backlog.excluded == nil { // start at the claimed row, after the old row versions that a long transaction retains
 		r.frontier = bound{Position: backlog.last.Position}
 	}

@@ -98,8 +98,9 @@ type search struct {
 	want  int
 	aside []any // rows that claims must not take
 
-	ids  []any
-	next time.Time // when a scanner has more to do
+	ids     []any
+	charged []*tenant // of each chosen row, if the queue has weights
+	next    time.Time // when a scanner has more to do
 }
 
 // beginSearch waits for the previous search to end. The caller must call end.

@@ -12,7 +12,7 @@ import (
 //
 // Newcomers go first, in order of arrival. They are the tenants with few rows that have had no turn. The
 // regulars follow in round-robin order. Only a claimable row uses up a turn, so processes need not know
-// which tenants the others have served.
+// which tenants the others have served. With weights, weights.go orders the regulars.
 type rotation struct {
 	scanner
 	field      Field
@@ -20,7 +20,7 @@ type rotation struct {
 
 	tenants             map[string]*tenant
 	newcomers, regulars list.List // of *tenant
-	rows                int
+	rows, totalWeight   int
 	streak              int // the rows of newcomers since the last row of a regular
 
 	// depth is how many rows are verified for each that is chosen; see [verifier].
@@ -29,6 +29,9 @@ type rotation struct {
 	// A turn has up to turnLength rows; see [rotation.measureRate].
 	turnLength, taken int
 	takenSince        time.Time
+
+	*weighting // nil without weights
+	ledger
 }
 
 // The usual claims also find the rows before the frontier, so full sweeps can be rare. Slow transactions have
@@ -90,7 +93,10 @@ func (r *rotation) take(s *search, t *tenant, g *group) {
 	if t.line == &r.regulars {
 		r.streak = 0
 	}
-	r.charge(t)
+	if r.weighting != nil {
+		s.charged = append(s.charged, t)
+	}
+	r.charge(t, s.set)
 	r.drop(t, g, 1)
 }
 
@@ -121,9 +127,13 @@ func (r *rotation) add(name string, limited value, p Position) bool {
 	}
 	t := r.tenants[name]
 	if t == nil {
-		t = &tenant{name: name}
+		t = &tenant{name: name, weight: r.weightOf(name)}
 		t.moveTo(&r.newcomers)
 		r.tenants[name] = t
+		r.totalWeight += t.weight
+		if r.weighting != nil {
+			r.admit(t)
+		}
 	}
 	if !t.has(p) {
 		r.insert(t, limited, p)
@@ -155,6 +165,10 @@ func (r *rotation) drop(t *tenant, g *group, n int) {
 	if t.rows == 0 {
 		t.line.Remove(t.place)
 		delete(r.tenants, t.name)
+		r.totalWeight -= t.weight
+		if r.weighting != nil {
+			r.dismiss(t)
+		}
 	}
 }
 
@@ -168,12 +182,16 @@ func (r *rotation) inTurn(set *exclusions) iter.Seq[*tenant] {
 		for _, line := range lines {
 			for e := line.Front(); e != nil; e = e.Next() {
 				t := e.Value.(*tenant)
-				if !set.has(value{r.field, t.name}) && t.oldest(set) != nil && !yield(t) {
+				if r.mayRun(t, set) && !yield(t) {
 					return
 				}
 			}
 		}
 	}
+}
+
+func (r *rotation) mayRun(t *tenant, set *exclusions) bool {
+	return !set.has(value{r.field, t.name}) && t.oldest(set) != nil
 }
 
 func (r *rotation) next(set *exclusions) *tenant {
@@ -185,8 +203,12 @@ func (r *rotation) next(set *exclusions) *tenant {
 
 // charge counts one row toward a tenant's turn. A regular's last few rows share one turn, so that they do
 // not wait for a round each.
-func (r *rotation) charge(t *tenant) {
+func (r *rotation) charge(t *tenant, set *exclusions) {
 	r.taken++
+	if r.weighting != nil {
+		r.spend(t, set)
+		return
+	}
 	finishing := t.line == &r.regulars && t.served+t.rows <= smallBacklog
 	t.served++
 	if t.served >= r.turnLength && !finishing {
@@ -199,9 +221,15 @@ func (r *rotation) charge(t *tenant) {
 func (r *rotation) served(name string, p Position, excluded *exclusions) {
 	t := r.tenants[name]
 	if t == nil {
+		// The claims that discover a backlog precede its first survey, and may fill all workers with one tenant.
+		if r.weighting != nil && r.nextSurvey.IsZero() {
+			r.absent[name] += 1 / float64(r.weightOf(name))
+			r.evenAt = max(r.evenAt, r.absent[name])
+		}
 		return
 	}
-	r.charge(t)
+	r.charge(t, excluded)
+	r.evenAt = t.spent
 	if excluded.hasOtherThan(r.field) {
 		return
 	}

@@ -83,7 +83,7 @@ func (v *verifier) upcoming() (prefixes []prefix, ids []any) {
 	s := v.search
 	total := min(v.depth*s.want, maxVerified)
 	for t := range v.inTurn(s.set) {
-		each := min(max(v.depth*(v.turnLength-t.served), 1+(total-1)/len(v.tenants)), total)
+		each := min(max(v.depth*(v.turnOf(t.weight)-t.served), 1+(total*t.weight-1)/v.totalWeight), total)
 		for _, g := range t.groups {
 			if s.set.has(g.limited) {
 				continue

@@ -3,6 +3,7 @@ package pick
 import (
 	"container/list"
 	"slices"
+	"sync/atomic"
 )
 
 // tenant is a value of the fair field that has waiting rows.
@@ -14,6 +15,10 @@ type tenant struct {
 	line   *list.List // the rotation's newcomers or regulars
 	place  *list.Element
 	served int // rows in its current turn
+
+	weight int          // 1 in a queue without weights
+	spent  float64      // the cost of its starts; see weights.go
+	losses atomic.Int64 // consecutive chosen rows that claims did not get; a claim resets it outside a search
 }
 
 // group lists rows of a tenant in claim order. A row starts in the group of the zero value. If it turns

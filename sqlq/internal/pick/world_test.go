@@ -81,6 +81,7 @@ type world struct {
 	length            time.Duration
 	ratedEvery        time.Duration // the shared rate limit of ratedType
 	cappedTenant      string        // it has a shared concurrency limit of one
+	weights           map[string]int
 	random            *rand.Rand
 
 	jobs   []*simJob           // by id
@@ -132,6 +133,7 @@ func (w *world) run(t *testing.T) {
 		r := &replica{world: w, t: t, wakeAt: w.upTo(idlePoll), ends: make([]time.Duration, w.workers)}
 		r.picker = New(r, func() time.Time { return time.Unix(0, 0).Add(w.now) })
 		r.fair = r.picker.FairBy("", w.workers, 1)
+		r.fair.Weigh(w.weights)
 		resume, stop := iter.Pull(r.consume)
 		defer stop()
 		r.resume = resume
