@@ -68,7 +68,7 @@ func TestSteps_SendOnlyTheirChanges(t *testing.T) {
 				id := s.submit(t, handler)
 				var sent, largest atomic.Int64
 				s.spyOnSteps(func(statements []engine.Step) {
-					size := int64(len(fmt.Sprint(statements[0].Args)))
+					size := int64(len(fmt.Sprint(statements[len(statements)-1].Args)))
 					sent.Add(size)
 					largest.Store(max(size, largest.Load()))
 				})
@@ -100,7 +100,7 @@ func TestLoop_DoesNotResendDroppedNames(t *testing.T) {
 			return chargeAll(ctx, names, "", map[int]string{})
 		})
 		var last atomic.Int64
-		s.spyOnSteps(func(statements []engine.Step) { last.Store(int64(len(fmt.Sprint(statements[0].Args)))) })
+		s.spyOnSteps(func(statements []engine.Step) { last.Store(int64(len(fmt.Sprint(statements[len(statements)-1].Args)))) })
 		s.start(t, false)
 		require.NoError(t, errOf(wait[struct{}](t, s, id)))
 		assert.Len(t, s.storedSteps(t, id).Begun, len(names))

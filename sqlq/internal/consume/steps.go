@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -48,7 +49,7 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	ctx = s.background.Replace(ctx)
-	if err := s.loadRole(ctx); err != nil {
+	if err := cmp.Or(s.loadRole(ctx), s.loadCompression(ctx)); err != nil {
 		return nil, st.explain(err)
 	}
 	text := string(initial)

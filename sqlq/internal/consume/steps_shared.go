@@ -19,6 +19,7 @@ import (
 // stepWrite is one row's part of a shared transaction.
 type stepWrite struct {
 	values  schema.Values // the fence and the patch
+	oldSize int
 	written bool
 }
 
@@ -27,7 +28,7 @@ type stepWrite struct {
 func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Values, p steplog.Patch) (written bool, err error) {
 	s := st.r.sess
 	vs.Patch = schema.ValuesOfPatch(p)
-	alone := func() error { return st.run(ctx, tx, s.writeStepsOne(vs, &written)) }
+	alone := func() error { return st.run(ctx, tx, s.compressing(p.OldSize, s.writeStepsOne(vs, &written))...) }
 	if tx != nil || st.failed || p.Size() > database.MaxSharedCall || !s.sharesSteps() {
 		err = alone()
 		return written, err
@@ -42,7 +43,7 @@ func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Val
 			return s.tasks.do(func(context.Context) error { return s.commitSteps(ctx, parts) })
 		},
 		Join: func() *stepWrite {
-			mine = &stepWrite{values: *vs}
+			mine = &stepWrite{values: *vs, oldSize: p.OldSize}
 			return mine
 		},
 	})
@@ -85,11 +86,13 @@ func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error
 	var writes []*stepWrite
 	err := db.Batch(ctx, db.Durable, func() (statements []driver.Step) {
 		writes = parts()
+		largest := 0
 		for _, w := range writes {
 			w.written = false
+			largest = max(largest, w.oldSize)
 		}
 		if len(writes) > 0 && s.stmts.Steps.WriteMany != nil {
-			return []driver.Step{s.writeStepsMany(writes)}
+			return s.compressing(largest, s.writeStepsMany(writes))
 		}
 		for _, w := range writes {
 			statements = append(statements, s.writeStepsOne(&w.values, &w.written))

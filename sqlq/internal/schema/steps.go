@@ -32,6 +32,21 @@ type StepsWrite struct {
 	Lists []string
 }
 
+// ByteSlicer is a dialect that addresses a text by its bytes, which is much faster than counting its characters. The
+// column that a patch applies to is ASCII.
+type ByteSlicer interface {
+	ByteLength(ref string) string
+	// SliceBytes is like substr. Its result may be NULL if it is empty.
+	SliceBytes(ref, from, length string) string
+}
+
+// StepsCompressor is a dialect whose server may have a faster compression than its default.
+type StepsCompressor interface {
+	// FastCompression returns a query that has a row if the server has one, and a statement that selects it for the
+	// rest of a transaction.
+	FastCompression() (check, choose string)
+}
+
 // patchParams names the parameters of [PatchValues].
 var patchParams = [...]string{
 	"old_text", "old_size", "start_text", "prefix_size", "first_text", "skipped_size", "middle_size", "second_text",
@@ -50,14 +65,20 @@ func (l *Layout) stepsWrite(per func(string) string) StepsWrite {
 	column := l.Q(RoleSteps)
 	text := func(name string) string { return l.In(RoleSteps, per(name)) }
 	head := func(of string) string { return fmt.Sprintf("substr(%s, 1, %d)", of, steplog.HeadLength) }
+	size := "length(" + column + ")"
+	slice := func(ref, from, length string) string { return fmt.Sprintf("substr(%s, %s, %s)", ref, from, length) }
+	if d, ok := l.d.(ByteSlicer); ok {
+		size = d.ByteLength(column)
+		slice = d.SliceBytes
+	}
 	patched := l.d.Join([]string{
 		text("start_text"),
-		fmt.Sprintf("substr(%s, %d, %s)", column, steplog.HeadLength+1, per("prefix_size")),
+		slice(column, fmt.Sprint(steplog.HeadLength+1), per("prefix_size")),
 		text("first_text"),
-		fmt.Sprintf("substr(%s, %s + 1, %s)", column, per("skipped_size"), per("middle_size")),
+		slice(column, per("skipped_size")+" + 1", per("middle_size")),
 		text("second_text"),
 	})
-	expected := fmt.Sprintf("COALESCE(%s, '') = %s AND %s IN (0, length(%s))", head(column), text("old_text"), per("old_size"), column)
+	expected := fmt.Sprintf("COALESCE(%s, '') = %s AND %s IN (0, %s)", head(column), text("old_text"), per("old_size"), size)
 	return StepsWrite{
 		Set:       column + " = " + patched,
 		Expected:  expected,
