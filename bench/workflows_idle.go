@@ -138,6 +138,9 @@ func (load idleLoad) measure(ctx context.Context, w *sheet, window time.Duration
 	if _, err := s.sql.ExecContext(ctx, fmt.Sprintf("VACUUM ANALYZE %[1]s, %[1]s_batches, %[1]s_batch_parts, %[1]s_children", flowTable)); err != nil {
 		return nil, err
 	}
+	if _, err := s.sql.ExecContext(ctx, "CHECKPOINT"); err != nil { // writing the new rows is no cost of waiting
+		return nil, err
+	}
 	var megabytes float64
 	if err := s.sql.QueryRowContext(ctx, "SELECT pg_total_relation_size('"+flowTable+"') / 1048576.0").Scan(&megabytes); err != nil {
 		return nil, err
