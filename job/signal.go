@@ -1,6 +1,7 @@
 package job
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -123,7 +124,13 @@ func (s *Signal[T]) key() awaitableKey { return awaitableKey{name: s.name, isSig
 func (s *Signal[T]) serve(host workflow.Host) {
 	host.Accept(s.name, func(d *settle.Delivery) (json.RawMessage, error) {
 		var value T
-		if err := jsonvalue.Unmarshal(d.Body, d.ContentEncoding, &value); err != nil {
+		err := jsonvalue.Unmarshal(d.Body, d.ContentEncoding, &value)
+		if err == nil && workflow.SignalOf(s.name, d).Strict {
+			decoder := json.NewDecoder(bytes.NewReader(d.Body))
+			decoder.DisallowUnknownFields()
+			err = decoder.Decode(new(T))
+		}
+		if err != nil {
 			return nil, fmt.Errorf("cannot decode the signal into %T: %w", value, err)
 		}
 		return jsonvalue.Marshal(value)

@@ -20,6 +20,8 @@ const (
 	SignalQueuePrefix = "settle.signal."
 	// RoundHeader holds the round of a signal, if it has one.
 	RoundHeader = "x-settle-signal-round"
+	// StrictHeader marks a signal whose value must have no field that its type lacks.
+	StrictHeader = "x-settle-signal-strict"
 	// MaxSignalSize is the most bytes of a signal's value.
 	MaxSignalSize = 64 << 10
 	// maxSignalName applies to the name and to the round, which together must fit the name of a step.
@@ -34,6 +36,8 @@ type Signal struct {
 	Name, Round string
 	Job         string // the target's id
 	Value       []byte // JSON
+	// Strict is for a value that a person has typed. The first value wins, so a misspelled field must not count.
+	Strict bool
 }
 
 // Check returns a permanent error if the signal's name, round or size is invalid.
@@ -98,15 +102,19 @@ func (s Signal) Send(ctx context.Context, to settle.Publisher) error {
 	// The unique key skips a later value while this one is undelivered, so that the first to commit wins.
 	m := settle.Message{
 		To: SignalQueue(s.Name), Type: s.Name, Key: target.ID, Body: s.Value, ContentType: "application/json",
-		Unique: settle.Unique{Key: fmt.Sprintf("%s %x", target.ID, s.Round)}, // hexadecimal, because a collation may ignore case
+		// The round is in hexadecimal, because a collation may ignore case.
+		Unique: settle.Unique{Key: fmt.Sprintf("%s %x", target.ID, s.Round)}, Headers: settle.Headers{},
 	}
 	if s.Round != "" {
-		m.Headers = settle.Headers{RoundHeader: s.Round}
+		m.Headers[RoundHeader] = s.Round
+	}
+	if s.Strict {
+		m.Headers[StrictHeader] = "true"
 	}
 	return table.Publish(ctx, m)
 }
 
 // SignalOf returns the signal that a delivery from the queue of the named signal holds.
 func SignalOf(name string, d *settle.Delivery) Signal {
-	return Signal{Name: name, Round: d.Headers.Get(RoundHeader), Job: d.Key, Value: d.Body}
+	return Signal{Name: name, Round: d.Headers.Get(RoundHeader), Job: d.Key, Value: d.Body, Strict: d.Headers.Get(StrictHeader) != ""}
 }

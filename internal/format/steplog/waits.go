@@ -3,6 +3,7 @@ package steplog
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -52,7 +53,7 @@ func (l Log) Accepts(name string) (bool, error) {
 	case !found:
 		return true, nil
 	case e.TimedOut:
-		return false, errors.Join(ErrTooLate, errors.New("the job's wait "+e.Status()))
+		return false, fmt.Errorf("%w: the job's wait %s", ErrTooLate, e.Status())
 	case e.Kind != Await && e.Kind != Signal:
 		return false, errors.New("the job has a " + e.Kind + " with the signal's name; rename one of them")
 	}
