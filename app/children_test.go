@@ -118,11 +118,22 @@ func TestCancel_KeepsAStepThatFinishesMeanwhile(t *testing.T) {
 		})
 		f.start()
 		f.until(id, func(info sqlq.Info) bool { return strings.Contains(string(info.Steps), "run 1") })
-		resumed := time.Now()
+		cancelled := f.get(id).Processed
 		require.NoError(t, f.main.Resume(t.Context(), id))
-		assert.Greater(t, f.get(id).Due.Sub(resumed), 29*time.Second, "its first run may last for a lease")
+		assert.Greater(t, f.get(id).Due.Sub(cancelled), 29*time.Second, "its first run may last for a lease")
 		_ = f.main.Reschedule(t.Context(), id, 0) // on a slow machine it is due already
 		assert.Equal(t, "run 1", f.result(id))
+	})
+}
+
+func TestResume_DoesNotWaitForARunThatWasCancelledLongAgo(t *testing.T) {
+	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		id := f.enqueue("old", nil)
+		require.NoError(t, f.main.Cancel(t.Context(), id))
+		yesterday := time.Now().Add(-24 * time.Hour).UnixMicro()
+		sqltest.Exec(t, f.db, fmt.Sprintf(`UPDATE jobs SET history = '%d worker 1 {"end":%[1]d,"outcome":"cancelled"}'`, yesterday))
+		require.NoError(t, f.main.Resume(t.Context(), id))
+		assert.Less(t, time.Until(f.get(id).Due), 10*time.Second)
 	})
 }
 

@@ -21,7 +21,8 @@ import (
 var migrateBackoff = settle.Backoff{Base: 100 * time.Millisecond, Max: 2 * time.Second}
 
 // Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches, and those that
-// earlier calls of [App.ScheduleStore] and Router.Use need. more adds other tables, such as those of an outbox or an inbox.
+// earlier calls of [App.ScheduleStore] and Router.Use need. more adds other tables, such as those of an
+// outbox or an inbox.
 //
 // Replicas may call Migrate concurrently and while others run. After an interruption, call it again. If
 // the tables are current, it changes nothing.

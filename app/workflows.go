@@ -19,7 +19,8 @@ import (
 // This file serves the signals and child jobs that job.Router.Use declares.
 
 const (
-	signalWorkers = 4
+	// The deliveries of these workers share transactions, so together they take one connection.
+	signalWorkers = 64
 	// A signal for a running job is snoozed, for twice as long each time.
 	firstSignalPause = 10 * time.Millisecond
 	maxSignalPause   = time.Second

@@ -97,7 +97,7 @@ func mapChildren[T, R any](ctx context.Context, t *Type[T], name string, args []
 			if err != nil {
 				return err
 			}
-			return c.startChildren(ctx, job, msgs, t.digest(args))
+			return c.startChildren(ctx, job, msgs)
 		}
 		stored, err := c.awaitChildren(ctx, job)
 		if err != nil {
@@ -140,15 +140,12 @@ func (t *Type[T]) childMessages(parent *settle.Delivery, job workflow.Job, args 
 	return msgs, nil
 }
 
-// digest identifies the arguments of a call. It is empty if one of them cannot be encoded.
-func (t *Type[T]) digest(args []T) string {
+// digest identifies the arguments of a call by their bodies.
+func digest(count int, body func(i int) []byte) string {
 	h := sha256.New()
-	for _, a := range args {
-		body, err := t.encode(a)
-		if err != nil {
-			return ""
-		}
-		_, _ = fmt.Fprintf(h, "%d %s", len(body), body) // a hash cannot fail
+	for i := range count {
+		b := body(i)
+		_, _ = fmt.Fprintf(h, "%d %s", len(b), b) // a hash cannot fail
 	}
 	return fmt.Sprintf("%.12x", h.Sum(nil))
 }
@@ -156,7 +153,10 @@ func (t *Type[T]) digest(args []T) string {
 // childrenOf returns the children of a finished call in their order. A failed child gives a *ChildError.
 func childrenOf[T, R any](t *Type[T], entry steplog.Entry, args []T, stored []workflow.Child) ([]Child[T, R], error) {
 	// A publish middleware may have changed the stored bodies, so they are decoded only if the arguments differ.
-	sameArgs := len(args) == entry.Count && t.digest(args) == entry.Digest
+	sameArgs := len(args) == entry.Count && entry.Digest == digest(len(args), func(i int) []byte {
+		body, _ := t.encode(args[i]) // the first call has encoded all its arguments, so this one differs
+		return body
+	})
 	children := make([]Child[T, R], entry.Count)
 	for i := range children {
 		children[i].Err = errChildDeleted

@@ -22,11 +22,11 @@ const childrenRecheck = time.Hour
 const waitsForChildren = "waits for its child jobs"
 
 // startChildren enqueues the children of a new call, and stops its branch unless there are none.
-func (c *stepCall) startChildren(ctx context.Context, job workflow.Job, msgs []settle.Message, digest string) error {
+func (c *stepCall) startChildren(ctx context.Context, job workflow.Job, msgs []settle.Message) error {
 	entry := c.entry
 	entry.At = time.Now().UTC()
 	entry.Count = len(msgs)
-	entry.Digest = digest
+	entry.Digest = digest(len(msgs), func(i int) []byte { return msgs[i].Body })
 	if len(msgs) == 0 {
 		return c.stepper.store(ctx, &entry)
 	}

@@ -79,7 +79,9 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 		return x.boundSnooze(o, false)
 	}
 	s.mu.Lock()
-	fatal, stopped, hasSteps := s.fatal, s.root.stopped, s.column.HasSteps()
+	fatal := s.fatal
+	stopped := s.root.stopped
+	hasSteps := s.column.HasSteps()
 	s.mu.Unlock()
 	failure := failureIn(cmp.Or(x.returned, o.Cause()))
 	switch {
@@ -98,7 +100,9 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 // waitOutcome returns the outcome of a job that waits, and logs the work that this postpones.
 func (s *stepper) waitOutcome() settle.Outcome {
 	s.mu.Lock()
-	wake, failed, postponed := s.wake, s.failed, s.postponed
+	wake := s.wake
+	failed := s.failed
+	postponed := s.postponed
 	if s.cutShort { // the next worker repeats the step that a shutdown has aborted
 		wake, failed = time.Now(), nil
 	}

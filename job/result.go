@@ -49,6 +49,11 @@ func SetResult(ctx context.Context, result any) error {
 		return settle.Permanent(fmt.Errorf("job: setting the result: %w", err))
 	}
 	encoded, err := jsonvalue.MarshalOneWay(result)
+	return x.keepResult(result, encoded, err)
+}
+
+// keepResult sets the job's result, unless its encoding has failed with err.
+func (x *execution) keepResult(result any, encoded []byte, err error) error {
 	if err == nil {
 		err = x.setResult(encoded)
 	}

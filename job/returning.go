@@ -58,13 +58,7 @@ func storeResult[R any](ctx context.Context, handle func() (R, error)) error {
 		return err
 	}
 	encoded, err := jsonvalue.Marshal(result)
-	if err == nil {
-		err = x.setResult(encoded)
-	}
-	if err != nil {
-		return settle.Permanent(fmt.Errorf("job: cannot store %T as the result: %w", result, err))
-	}
-	return nil
+	return x.keepResult(result, encoded, err)
 }
 
 // Result is [Result] for a job of this type.

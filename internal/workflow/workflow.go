@@ -6,6 +6,7 @@ package workflow
 import (
 	"context"
 	"encoding/json"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
@@ -67,8 +68,8 @@ type Job interface {
 	Renew(ctx context.Context, batch string, children []Child, store StoreFunc) error
 }
 
-// SnoozeNoter is implemented by the Native value of a test's delivery. A test skips a plain snooze, and the stored steps do
-// not show one that happens beside a wait.
+// SnoozeNoter is implemented by the Native value of a test's delivery. A test skips a plain snooze, and the stored
+// steps do not show one that happens beside a wait.
 type SnoozeNoter interface{ NoteSnooze() }
 
 // StoreFunc stores the id of a batch in its parent's steps. tx is the argument for steplog.Store.Swap.
@@ -84,8 +85,8 @@ type Child struct {
 	Final   sqlq.FinalState
 	Cause   string
 	Result  json.RawMessage
-	// WasRunning reports that the child was cancelled during a run.
-	WasRunning bool
+	// Interrupted is when the child was cancelled during a run, if it was.
+	Interrupted time.Time
 	// OneAttempt reports that the child's queue is known to allow one attempt.
 	OneAttempt bool
 	// Revive selects the child for [Job].Renew.

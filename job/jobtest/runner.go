@@ -51,7 +51,9 @@ func newRunner(t testing.TB, handler settle.Handler, id string, m settle.Message
 func (r *Runner) Run() settle.Outcome {
 	before := steplog.Head(r.last.stored())
 	o, d := r.run(new(memoryRecord))
-	r.outcome, r.final, r.woken = o, "", false
+	r.outcome = o
+	r.final = ""
+	r.woken = false
 	if r.plainSnoozes++; steplog.Head(r.last.stored()) != before {
 		r.plainSnoozes = 0
 	}

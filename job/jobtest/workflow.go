@@ -99,7 +99,10 @@ func (r *Runner) Children() []*Runner {
 // revives its failed children.
 func (r *Runner) Resume() {
 	r.t.Helper()
-	r.attempt, r.snoozes, r.final, r.woken = 1, 0, "", true
+	r.attempt = 1
+	r.snoozes = 0
+	r.final = ""
+	r.woken = true
 	if err := r.edit(func(log *steplog.Log) { log.Resumed = log.HasChildren }); err != nil {
 		r.t.Fatalf("jobtest: %v", err)
 	}

@@ -98,7 +98,7 @@ type Batches struct {
 // New does no I/O, and invalid settings are reported by the first call. It panics if jobs is nil.
 func New(jobs Queue, o Options) *Batches {
 	bs := &Batches{db: jobs.Database(), jobs: engine.NewQueue(jobs.Database(), jobs.Table()), options: o}
-	bs.admin = admin.OfTable(bs.db, jobs.Table())
+	bs.admin = admin.Of(bs.jobs)
 	bs.child.hurry = make(chan struct{}, 1)
 	bs.polled = new(surveys)
 	bs.examined = new(surveys)

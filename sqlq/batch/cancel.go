@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -206,7 +207,7 @@ func (s *store) cancelJobs(ctx context.Context, id, condition string) error {
 		progress := false
 		failed := error(nil)
 		for queue, rows := range byQueue {
-			result, err := engine.CancelMembers(ctx, s.jobs, queue, id, rows)
+			result, err := admin.Of(s.jobs.WithQueue(queue)).CancelMembers(ctx, id, rows)
 			if err != nil {
 				return err
 			}

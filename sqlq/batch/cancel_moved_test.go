@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admin"
 )
 
 // A process may have listed the members of a cancelled batch before their parent revived them in another one.
@@ -18,10 +18,10 @@ func TestCancel_SparesJobsThatHaveLeftTheBatch(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, members, 3)
 		for _, ids := range [][]string{{members[0].ID}, {members[1].ID, members[2].ID}} {
-			result, err := engine.CancelMembers(ctx, f.jobs, f.jobs.Table().GroupValue, old.id, ids)
+			result, err := admin.Of(f.jobs).CancelMembers(ctx, old.id, ids)
 			require.NoError(t, err)
 			assert.Zero(t, result.Done)
-			result, err = engine.CancelMembers(ctx, f.jobs, f.jobs.Table().GroupValue, current.id, ids)
+			result, err = admin.Of(f.jobs).CancelMembers(ctx, current.id, ids)
 			require.NoError(t, err)
 			assert.Equal(t, len(ids), result.Done)
 		}

@@ -21,8 +21,8 @@ import (
 // This file creates and reads the batches that hold the children of a job; see job.Type.Map. Such a batch is created
 // closed, in the transaction that stores it in its parent's steps. children_service.go maintains it.
 
-// WorkflowJob returns the database's side of a running job of the table. isOneAttempt reports whether a queue allows one
-// attempt. It is meant for package app.
+// WorkflowJob returns the database's side of a running job of the table. isOneAttempt reports whether a queue
+// allows one attempt. It is meant for package app.
 func WorkflowJob(bs *Batches, o workflow.Origin, isOneAttempt func(queue string) bool) workflow.Job {
 	return &parent{bs: bs, Origin: o, isOneAttempt: isOneAttempt}
 }
@@ -68,7 +68,7 @@ func (p *parent) Renew(ctx context.Context, old string, children []workflow.Chil
 			}
 			ids = append(ids, row)
 			if child.Revive {
-				revived = append(revived, admin.Ended{ID: row, Queue: child.Queue, WasRunning: child.WasRunning})
+				revived = append(revived, admin.Ended{ID: row, Queue: child.Queue, Interrupted: child.Interrupted})
 			}
 			if child.Pending || child.Final != "" { // any other may be in a dead-letter queue, which is no queue of the batch
 				added[child.Queue]++
@@ -162,7 +162,7 @@ func (s *store) readChildren(ctx context.Context, ex driver.Execer, id string) (
 		}
 		child := workflow.Child{
 			ID: schema.IDText(scan.ID), Message: scan.Message(l), Pending: category == isPending, Final: finalStates[category],
-			Cause: schema.Unmarked(cause.String), Result: []byte(result.String), WasRunning: admin.WasRunning(history.String),
+			Cause: schema.Unmarked(cause.String), Result: []byte(result.String), Interrupted: admin.Interrupted(history.String),
 		}
 		child.Queue = admin.HomeQueue(group, child.Final, scan.Headers)
 		children = append(children, child)

@@ -4,10 +4,12 @@ import (
 	"context"
 
 	"github.com/settlemq/settle/internal/workflow"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/admin"
 )
 
 // This file declares what workflows need of a queue. Package admin implements it.
+
+func init() { admin.Of = func(owner any) *admin.Queue { return owner.(*Queue).admin } }
 
 // Resume returns a dead or cancelled job to the queue, with all its attempts. The job keeps its id, its stored
 // steps and its signals. It runs its failed child jobs again, and keeps the results of the others. Like a redrive,
@@ -22,10 +24,4 @@ func (q *Queue) Resume(ctx context.Context, id string) error { return q.admin.Re
 // while a worker may hold the job. It is meant for package app.
 func DeliverSignal(ctx context.Context, table *Queue, signal workflow.Signal) error {
 	return table.admin.DeliverSignal(ctx, signal)
-}
-
-// CancelMembers cancels those jobs of a queue of the table that are still members of a batch. It is meant for
-// package batch.
-func CancelMembers(ctx context.Context, table *Queue, queue, batch string, ids []string) (sqlq.JobResult, error) {
-	return table.sibling(queue).admin.CancelMembers(ctx, batch, ids)
 }

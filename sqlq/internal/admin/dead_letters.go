@@ -115,14 +115,15 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 // :dead.
 type deadStore struct {
 	*deadLetters
-	l     *schema.Layout // the table that holds the dead letters
-	home  *schema.Layout // the queue's table
-	order []string       // the columns that order dead letters by age
-	moves bool           // a redrive moves the row between tables
-	body  any            // the new payload of redriven rows, or nil
-	one   deadChanges
-	set   deadChanges       // for the ids :among
-	lock  *schema.Statement // see lockSets; nil without a RetryAfter column
+	l       *schema.Layout // the table that holds the dead letters
+	home    *schema.Layout // the queue's table
+	order   []string       // the columns that order dead letters by age
+	moves   bool           // a redrive moves the row between tables
+	body    any            // the new payload of redriven rows, or nil
+	delayed bool           // a redriven row is due after :delay
+	one     deadChanges
+	set     deadChanges       // for the ids :among
+	lock    *schema.Statement // see lockSets; nil without a RetryAfter column
 }
 
 // deadRow is one dead letter and the action to apply to it.

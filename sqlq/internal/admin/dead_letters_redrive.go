@@ -91,6 +91,9 @@ func (at *deadStore) renewed(r schema.Role) (expr string, ok bool) {
 	case schema.RoleSnoozes:
 		return "0", true
 	case schema.RoleRetryAfter:
+		if at.delayed {
+			return schema.DialectOf(l).Later(l.Column(r), ":delay"), true
+		}
 		return schema.DialectOf(l).Now(l.Column(r)), true
 	case schema.RolePayload:
 		if at.body != nil {

@@ -55,8 +55,9 @@ type erasure struct {
 // erasedRow is a locked row.
 type erasedRow struct {
 	candidate
-	inBatch     bool
-	hasChildren bool
+	inBatch         bool
+	hasChildren     bool
+	tableHasSignals bool
 
 	// See erase_dependents.go.
 	dependents []any
@@ -311,10 +312,13 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 		fields = append(fields, "CASE WHEN "+column+" IS NOT NULL THEN 1 END")
 		dest = append(dest, &batch)
 	}
-	var isParent sql.NullInt64
-	if l.Has(schema.RoleSteps) {
-		fields = append(fields, "CASE WHEN "+schema.HasChildren("t."+l.Q(schema.RoleSteps))+" THEN 1 END")
-		dest = append(dest, &isParent)
+	var isParent, hasSignals sql.NullInt64
+	if e.mayHaveDependents() {
+		anySignal := func(rows string) string { return "(SELECT 1 FROM " + rows + " LIMIT 1) IS NOT NULL" }
+		unfinished, completed := e.signalRows()
+		fields = append(fields, "CASE WHEN "+schema.HasChildren("t."+l.Q(schema.RoleSteps))+" THEN 1 END",
+			"CASE WHEN "+anySignal(unfinished)+" OR "+anySignal(completed)+" THEN 1 END")
+		dest = append(dest, &isParent, &hasSignals)
 	}
 	inGroups, args := e.inGroups()
 	args["among"] = db.Dialect.List(ids)
@@ -326,7 +330,7 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 	err := e.runOn(ctx, tx, driver.Step{ByID: true}, text, args, func(rows driver.Rows) error {
 		row = erasedRow{}
 		err := rows.Scan(dest...)
-		all[schema.IDText(row.ID)] = &erasedRow{candidate: row.candidate, inBatch: batch.Valid, hasChildren: isParent.Valid}
+		all[schema.IDText(row.ID)] = &erasedRow{candidate: row.candidate, inBatch: batch.Valid, hasChildren: isParent.Valid, tableHasSignals: hasSignals.Valid}
 		return err
 	})
 	return all, err

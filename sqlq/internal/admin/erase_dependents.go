@@ -23,16 +23,27 @@ type dependent struct {
 	root *erasedRow
 }
 
+// mayHaveDependents reports whether the erasure's table can hold workflows.
+func (e *erasure) mayHaveDependents() bool {
+	return !e.dead && e.l.Has(schema.RoleSteps) && e.l.Has(schema.RoleGroup) && e.l.Has(schema.RoleKey)
+}
+
+// signalRows selects the table's signals s. The unfinished and the completed ones have separate indexes. The range lets
+// an index find their queues under any collation.
+func (e *erasure) signalRows() (unfinished, completed string) {
+	l := e.l
+	rows := fmt.Sprintf("%s AS s WHERE %s > 'settle' AND %[2]s < 'settlf' AND %[2]s LIKE '%s%%' AND s.%s IS ",
+		l.Ref(), "s."+l.Q(schema.RoleGroup), workflow.SignalQueuePrefix, l.Q(schema.RoleProcessedAt))
+	return rows + "NULL", rows + "NOT NULL"
+}
+
 // lockDependents locks the dependents of locked rows. It sets the dependents and the obstacle of each row.
 func (e *erasure) lockDependents(ctx context.Context, tx driver.Execer, rows erasedRows) error {
-	if e.dead || !e.l.Has(schema.RoleSteps) || !e.l.Has(schema.RoleGroup) || !e.l.Has(schema.RoleKey) {
-		return nil
-	}
 	anyGroup := &erasure{bulkChange: e.bulkChange, home: e.home}
 	var level []dependent // the jobs whose dependents are yet to be found
 	parents := make(map[string]bool)
 	for _, row := range rows {
-		if e.spares(row) == nil {
+		if (row.hasChildren || row.tableHasSignals) && e.spares(row) == nil {
 			level = append(level, dependent{row.ID, row})
 			parents[schema.IDText(row.ID)] = row.hasChildren
 		}
@@ -82,12 +93,11 @@ func (e *erasure) dependentsOf(ctx context.Context, tx driver.Execer, jobs []dep
 		keys[i] = fmt.Sprint(":k", i)
 		args[keys[i][1:]] = id
 	}
-	// The range lets an index find the queues of signals under any collation. The unfinished and the completed rows
-	// have separate indexes.
-	group := "t." + l.Q(schema.RoleGroup)
-	signals := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s > 'settle' AND %[4]s < 'settlf' AND %[4]s LIKE '%s%%' AND t.%s IN (%s) AND t.%s IS ",
-		l.Out(schema.RoleID, "t"), l.Out(schema.RoleKey, "t"), l.Ref(), group, workflow.SignalQueuePrefix, l.Q(schema.RoleKey), strings.Join(keys, ", "), l.Q(schema.RoleProcessedAt))
-	err = e.runOn(ctx, tx, driver.Step{Walk: true}, signals+"NULL UNION ALL "+signals+"NOT NULL", args, func(rows driver.Rows) error {
+	unfinished, completed := e.signalRows()
+	signals := func(rows string) string {
+		return fmt.Sprintf("SELECT %s, %s FROM %s AND s.%s IN (%s)", l.Out(schema.RoleID, "s"), l.Out(schema.RoleKey, "s"), rows, l.Q(schema.RoleKey), strings.Join(keys, ", "))
+	}
+	err = e.runOn(ctx, tx, driver.Step{Walk: true}, signals(unfinished)+" UNION ALL "+signals(completed), args, func(rows driver.Rows) error {
 		var d dependent
 		var key string
 		err := rows.Scan(&d.id, &key)

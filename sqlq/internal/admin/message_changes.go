@@ -300,19 +300,14 @@ func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 					return 0, errExpiresFirst
 				}
 			}
-			return m.makeDue(ctx, ex, vs)
+			if m.laterInPlace != nil {
+				if n, err := m.laterInPlace.exec(ctx, ex, vs); err != nil || n > 0 {
+					return n, err
+				}
+			}
+			return m.later.exec(ctx, ex, vs)
 		},
 	}
-}
-
-// makeDue makes a locked row due after vs.Delay.
-func (m *messages) makeDue(ctx context.Context, ex driver.Execer, vs *schema.Values) (int64, error) {
-	if m.laterInPlace != nil {
-		if n, err := m.laterInPlace.exec(ctx, ex, vs); err != nil || n > 0 {
-			return n, err
-		}
-	}
-	return m.later.exec(ctx, ex, vs)
 }
 
 func (q *Queue) prioritize(id string, priority int) *alteration {

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle/internal/util/logs"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -24,6 +23,8 @@ type Queue struct {
 
 	tx, searches driver.Execer // see [Queue.forChange]; otherwise nil
 
+	signalCommits database.GroupCommit[struct{}, *signalDelivery]
+
 	loading     database.SharedLoad         // of cached
 	cached      atomic.Pointer[messages]    // nil until first use
 	depthLayout atomic.Pointer[depthLayout] // nil until the first call of Depth
@@ -35,15 +36,8 @@ func NewQueue(db *database.Database, table schema.Table, name string, key schema
 	return &Queue{db: db, table: table, name: name, key: key, invalid: invalid, onStale: onStale}
 }
 
-// OfTable returns a Queue for a table that has no engine.Queue of its own.
-func OfTable(db *database.Database, table sqlq.Table) *Queue {
-	t := database.BindTable(db, table)
-	if t.Form == nil {
-		t.Form = sqlq.Lease{}
-	}
-	name := schema.QueueName(db.Dialect, t.Name, t.GroupValue)
-	return NewQueue(db, t, name, schema.KeyOf(&t, db.Dialect), schema.Validate(&t, name), nil)
-}
+// Of returns the Queue of an *engine.Queue. Package engine sets it.
+var Of func(owner any) *Queue
 
 // forChange returns a queue for one call, whose searches must not miss a row. They run in tx, or else on the
 // primary.

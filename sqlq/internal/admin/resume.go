@@ -8,11 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -24,9 +22,9 @@ import (
 type Ended struct {
 	ID    any
 	Queue string // that it returns to
-	// WasRunning reports that the job was cancelled during a run. Its handler may not have noticed that yet, so the
-	// job becomes due only after one lease.
-	WasRunning bool
+	// Interrupted is when the job was cancelled during a run, if it was. Its handler may not have noticed that yet, so
+	// the job becomes due no earlier than one lease later.
+	Interrupted time.Time
 }
 
 // HomeQueue returns the queue of a row in the given group. That of a dead letter is the one that it came from.
@@ -37,10 +35,14 @@ func HomeQueue(group string, final sqlq.FinalState, storedHeaders []byte) string
 	return cmp.Or(string(schema.HeaderValue(storedHeaders, schema.OriginHeader)), strings.TrimSuffix(group, action.DeadSuffix))
 }
 
-// WasRunning reports whether the stored history of a cancelled job ends with the run that the cancellation stopped.
-func WasRunning(history string) bool {
+// Interrupted returns when a cancellation stopped the last run in a job's stored history, or else the zero time.
+func Interrupted(history string) time.Time {
 	attempts := record.ParseHistory(history)
-	return len(attempts) > 0 && attempts[len(attempts)-1].Outcome == string(sqlq.FinalCancelled)
+	if len(attempts) == 0 || attempts[len(attempts)-1].Outcome != string(sqlq.FinalCancelled) {
+		return time.Time{}
+	}
+	last := attempts[len(attempts)-1]
+	return last.Start.Add(last.Duration)
 }
 
 // Resume returns a dead or cancelled job of the queue to it.
@@ -71,19 +73,20 @@ func (j *jobs) lockEnded(ctx context.Context, tx driver.Execer, id string) (job 
 		return job, err
 	}
 	l := j.l
-	text := fmt.Sprintf("SELECT %s, %s, COALESCE(t.%s, ''), %s, COALESCE(t.%s, '') FROM %s AS t WHERE t.%s = %s", stateExpression(l, false), l.Out(schema.RoleGroup, "t"),
-		l.Q(schema.RoleFinalState), l.Out(schema.RoleHeaders, "t"), l.Q(schema.RoleHistory), l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
-	if !j.q.db.OneWriter {
-		text += " FOR UPDATE"
+	fields := []string{
+		stateExpression(l, false), l.Out(schema.RoleGroup, "t"), "COALESCE(t." + l.Q(schema.RoleFinalState) + ", '')",
+		l.Out(schema.RoleHeaders, "t"), "COALESCE(t." + l.Q(schema.RoleHistory) + ", '')",
 	}
 	var state sqlq.State
 	var final sqlq.FinalState
-	err = j.runOn(ctx, tx, driver.Step{ByID: true}, text, schema.Args{"id": job.ID}, func(rows driver.Rows) error {
+	err = j.readByID(ctx, tx, []any{job.ID}, fields, waitForLock, func(rows driver.Rows) error {
 		var group, history string
 		var headers []byte
 		err := rows.Scan(&state, &group, (*string)(&final), &headers, &history)
 		job.Queue = HomeQueue(group, final, headers)
-		job.WasRunning = final == sqlq.FinalCancelled && WasRunning(history)
+		if final == sqlq.FinalCancelled {
+			job.Interrupted = Interrupted(history)
+		}
 		return err
 	})
 	switch {
@@ -115,43 +118,25 @@ func (q *Queue) Revive(ctx context.Context, tx driver.Execer, ended []Ended) err
 		delay time.Duration
 	}
 	sets := map[effect][]any{}
+	now, lease := time.Now(), schema.LeaseOf(&q.table)
 	for _, job := range ended {
-		e := effect{queue: job.Queue}
-		if job.WasRunning {
-			e.delay = schema.LeaseOf(&q.table)
-		}
+		passed := max(0, now.Sub(job.Interrupted)).Truncate(time.Second) // so that jobs share a statement
+		e := effect{queue: job.Queue, delay: max(0, lease-passed)}
 		sets[e] = append(sets[e], job.ID)
 	}
 	l := j.l
-	redrive := &deadStore{l: l, home: l}
-	set := slices.DeleteFunc(redrive.fresh(), func(assignment string) bool { return strings.HasPrefix(assignment, l.Q(schema.RoleRetryAfter)+" = ") })
-	set = append(set, delayAssignment(l, schema.RoleRetryAfter))
+	redrive := &deadStore{l: l, home: l, delayed: true}
 	failed := fmt.Sprintf("%s <> '%s'%s", l.Q(schema.RoleFinalState), sqlq.FinalSucceeded, redrive.unheld(""))
-	update := writeByID(l, set, allOf(l.Among(""), unindexed(failed)))
+	update := writeByID(l, redrive.fresh(), allOf(l.Among(""), unindexed(failed)))
+	var writes []rowWrite
 	for e, ids := range sets {
 		for part := range slices.Chunk(ids, schema.RowsPerStatement(q.db.Dialect, eraseStep)) {
 			args := schema.Args{"among": q.db.Dialect.List(part), "dead": e.queue, "delay": schema.Micros(e.delay)}
-			if err := j.writeRows(ctx, tx, update, args, 0); err != nil {
-				return err
-			}
+			writes = append(writes, rowWrite{text: update, args: args})
 		}
 		key := q.key
 		key.Group = e.queue
 		database.WakeOnCommit(ctx, q.db, key, e.delay)
 	}
-	return nil
-}
-
-// writeRows runs a statement that changes rows by their ids. It fails unless that changes at least the given number.
-func (j *jobs) writeRows(ctx context.Context, tx driver.Execer, text string, args schema.Args, least int64) (err error) {
-	var n int64
-	step := driver.Step{ByID: true, Touched: func(rows int64) { n = rows }}
-	args["now"] = time.Now().UnixMicro()
-	if step.SQL, step.Args, err = schema.Bind(j.q.db.Dialect, text, args); err != nil {
-		return err
-	}
-	if err := tx.Batch(database.StatementContext(ctx, j.q.db), []driver.Step{step}); err != nil || n >= least {
-		return err
-	}
-	return &settle.RefusedError{Reason: schema.SuppressorReason(j.l), Err: consume.ErrSuppressed}
+	return j.writeRows(ctx, tx, writes)
 }
