@@ -45,10 +45,18 @@ func (q *Queue) planKeys(ctx context.Context, ex Execer, inTx bool, in *inserts,
 		later[rows[i].message.Key] = rows[i].message.Key != ""
 	}
 	slices.Reverse(keys)
-	return database.PlanKeys(ctx, database.KeyTable{
+	plan, err := database.PlanKeys(ctx, database.KeyTable{
 		Operation: q.inserting(ctx), Layout: in.layout, Ex: ex, Waiting: in.waiting.holders, Pinned: in.guards.pinned, Hold: in.holdRow,
 		Rules: in.rules, InTx: inTx, Fragile: in.fragility == schema.Fragile,
 	}, keys)
+	for i := range rows {
+		if o := &rows[i]; o.key != nil {
+			absent, superseded := plan.Hints(o.key)
+			o.Unique.Absent = absent
+			o.Unique.Superseded = cmp.Or(superseded, o.Unique.Superseded)
+		}
+	}
+	return plan, err
 }
 
 // arrange returns the rows that the plan sends, in its order, and the duplicates with their results.
@@ -63,15 +71,6 @@ func arrange(p *database.KeyPlan, rows []outgoing) (send, duplicates []outgoing)
 		o.found, o.rowID = schema.OnceThere, nil
 		if o.key.Kind != insert.Timed { // the id of a hold is not that of a message
 			o.rowID = o.key.Holder
-		}
-	}
-	for i := range send {
-		switch o := &send[i]; {
-		case o.key == nil:
-		case o.key.Way == insert.Free && p.InTx:
-			o.Unique.Absent = 1
-		case o.key.Kind == insert.Plain && o.key.Repeated:
-			o.Unique.Superseded = o.key.Key // see [schema.Layout.Once]
 		}
 	}
 	return send, duplicates

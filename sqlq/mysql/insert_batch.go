@@ -40,7 +40,7 @@ func (dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout)
 	}
 	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
 	// The text is a few times the size of the values.
-	rules := schema.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2), KeyIndex: keyIndex(l, indexes)}
+	rules := schema.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2), KeyIndex: keyIndex(l, indexes), Reserves: true}
 	rules.Keys = rules.KeyIndex != ""
 	if err == nil && triggers == 0 && !seesTriggers(ctx, db, l.Place(), l.Name) {
 		rules.Limit = "calls share no commits and Enqueue inserts one row at a time, because the account cannot see the table's triggers; grant it TRIGGER on the table"

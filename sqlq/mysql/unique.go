@@ -42,7 +42,7 @@ func (d dialect) OnceReturning(l *schema.Layout, row, hold *schema.Insertion) []
 	if hold != nil {
 		return all
 	}
-	return append(all, findHolder(l, ":group", "TRUE")+";\nSET @settle_word = IF(LAST_INSERT_ID() = "+markerSeen+", "+markerDuplicate+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
+	return append(all, findHolder(l)+";\nSET @settle_word = IF(LAST_INSERT_ID() = "+markerSeen+", "+markerDuplicate+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
 }
 
 // RowReturning inserts a row and returns its id.
@@ -83,7 +83,7 @@ func (dialect) KeyGuards(l *schema.Layout, waiting string) schema.KeyGuards {
 	}
 	// Once does not wait for a committed key, even if a handler has locked it, so Probe skips such a
 	// key. It searches for the empty key then, because MariaDB would lock the rows whose key is NULL.
-	unseen := keyIf(l, "(SELECT COUNT(*)"+from+l.HasKey(":group")+") = 0", "''")
+	unseen := keyIf(l, ":group", "(SELECT COUNT(*)"+from+l.HasKey(":group")+") = 0", "''")
 	// At REPEATABLE READ, the read by id takes a shared lock on the row. With RowLock, it would wait for a
 	// running handler, and no claim queues for a locked row. The search by key locks only the index there.
 	present := 2
@@ -128,7 +128,7 @@ func (d dialect) OnceWaiting(l *schema.Layout, row *schema.Insertion, waits func
 	// Once the key is freed, only a plain INSERT may follow. Its conflict with another index is an
 	// error, which gives the key back to the running row.
 	const freed = "(@settle_word <=> " + markerFreed + ")"
-	all := append(lockHolder(l, ":group", marker, key+" = "+superseded),
+	all := append(lockHolder(l, findHolder(l), ":group", marker, key+" = "+superseded),
 		insertIf(inserted+" AND NOT "+freed, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, %s, %[1]s)", key, marker, markerFreed, superseded)),
 		insertIf("LAST_INSERT_ID() = "+markerFreed+" OR "+freed, row, ""),
 		findUnseen(l, " FOR UPDATE"))
@@ -171,7 +171,7 @@ func keyedInsert(l *schema.Layout, row, hold *schema.Insertion, more string) []s
 			own = fmt.Sprintf("%s = %s, ", hold.Owner, hold.OwnerValue())
 			ownIfOver = fmt.Sprintf("%s = IF(%s, %s, %[1]s), ", hold.Owner, over, hold.OwnerValue())
 		}
-		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, markerFreed, held), own+fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
+		all = append(lockHolder(l, findHold(l), ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, markerFreed, held), own+fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
 			insertIf("@settle_word IS NULL", hold, // the assignments run in order
 				" ON DUPLICATE KEY UPDATE "+ownIfOver+fmt.Sprintf("%s = IF(%s, %s, %[1]s), %[4]s = IF(%[2]s, %[5]s, IF(LAST_INSERT_ID(%[6]s) = 0, NULL, %[4]s))", unique, over, key, quote(until.Name), later, held)),
 			insertIf(inserted, row, ""))

@@ -26,10 +26,22 @@ import (
 // Messages without a key sort before the first key of their queue, so they can fall into such a gap, as can
 // those of an adjacent queue. Two transactions that both lock the gap between their keys can deadlock.
 
-// findHolder sets @settle_id to the id of the holder t in a group if it meets a condition, and to
-// NULL otherwise. It takes no lock, and clears @settle_word.
-func findHolder(l *schema.Layout, group, condition string) string {
-	return fmt.Sprintf("SELECT (SELECT t.%s FROM %s AS t WHERE %s AND %s), NULL INTO @settle_id, @settle_word", l.Q(schema.RoleID), l.Ref(), condition, l.HasKey(group))
+// findHolder sets @settle_id to the id of the holder in :group, or to NULL. It takes no lock, and clears
+// @settle_word.
+func findHolder(l *schema.Layout) string {
+	return "SELECT " + holderID(l, l.HasKey(":group")) + ", NULL INTO @settle_id, @settle_word"
+}
+
+// findHold is findHolder for a hold. The snapshot may lack one that is [schema.ReservedByKey], so MySQL reads that
+// with the lock that the transaction already has. Inserting it again would lock the end of the table. On MariaDB
+// the insert is harmless, and the read would lock a gap.
+func findHold(l *schema.Layout) string {
+	reserved := keyIf(l, ":hold_group", fmt.Sprintf(":absent = %d", schema.ReservedByKey), "NULL") + " /*!80001 FOR UPDATE */"
+	return fmt.Sprintf("SELECT COALESCE(%s, %s), NULL INTO @settle_id, @settle_word", holderID(l, reserved), holderID(l, l.HasKey(":hold_group")))
+}
+
+func holderID(l *schema.Layout, condition string) string {
+	return fmt.Sprintf("(SELECT t.%s FROM %s AS t WHERE %s)", l.Q(schema.RoleID), l.Ref(), condition)
 }
 
 // readHolder locks the row @settle_id, if there is one, and sets @settle_word to an expression of it.
@@ -47,11 +59,11 @@ func hasID(l *schema.Layout, id string) string {
 	return "t." + l.Q(schema.RoleID) + " = " + collated(l.Column(schema.RoleID), id)
 }
 
-// lockHolder locks the holder in a group and evaluates marker for it. It applies the assignments in
+// lockHolder locks the holder that find finds in a group, and evaluates marker for it. It applies the assignments in
 // free if the result is markerFreed. LAST_INSERT_ID is then markerDuplicate, markerConflict or 0.
-func lockHolder(l *schema.Layout, group, marker, free string) []string {
+func lockHolder(l *schema.Layout, find, group, marker, free string) []string {
 	return []string{
-		findHolder(l, group, "TRUE"),
+		find,
 		readHolder(l, fmt.Sprintf("IF(%s, %s, NULL)", l.HasKey(group), marker), " FOR UPDATE"),
 		updateHolder(l, "@settle_word = "+markerFreed, free),
 		fmt.Sprintf("DO LAST_INSERT_ID(IF(@settle_word IN (%s, %s), @settle_word, 0))", markerDuplicate, markerConflict),
@@ -63,17 +75,17 @@ func lockHolder(l *schema.Layout, group, marker, free string) []string {
 func findUnseen(l *schema.Layout, lock string) string {
 	const unseen = "@settle_there AND NOT (@settle_word <=> " + markerDuplicate + ")"
 	return "SET @settle_there = (LAST_INSERT_ID() IN (" + markerDuplicate + ", " + markerSeen + "));\n" +
-		onMariaDBIf(unseen, fmt.Sprintf("SELECT t.%s INTO @settle_id FROM %s AS t WHERE %s%s", l.Q(schema.RoleID), l.Ref(), keyIf(l, unseen, "NULL"), lock))
+		onMariaDBIf(unseen, fmt.Sprintf("SELECT t.%s INTO @settle_id FROM %s AS t WHERE %s%s", l.Q(schema.RoleID), l.Ref(), keyIf(l, ":group", unseen, "NULL"), lock))
 }
 
 // holderResult returns the id of a duplicate after findUnseen.
 const holderResult = "SELECT NULL, IF(@settle_there, @settle_id, NULL)"
 
-// keyIf selects the holder t in :group if a condition holds, and else searches for the key
+// keyIf selects the holder t in a group if a condition holds, and else searches for the key
 // otherwise. The condition is part of the search value, because InnoDB locks before it applies one.
-func keyIf(l *schema.Layout, condition, otherwise string) string {
+func keyIf(l *schema.Layout, group, condition, otherwise string) string {
 	key := l.In(schema.RoleUnique, ":unique")
-	return strings.Replace(l.HasKey(":group"), key, fmt.Sprintf("IF(%s, %s, %s)", condition, key, otherwise), 1)
+	return strings.Replace(l.HasKey(group), key, fmt.Sprintf("IF(%s, %s, %s)", condition, key, otherwise), 1)
 }
 
 // insertIf inserts row if a condition holds. rest follows the values. MariaDB gets INSERT ... VALUES,

@@ -3,10 +3,8 @@ package mysql
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -51,29 +49,6 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 		return set
 	}
 	return schema.JoinSets(set, j.compile(fmt.Sprintf("UPDATE %s STRAIGHT_JOIN %s SET %s WHERE %s", setRows, byID(l), form.Replace, holder), nil))
-}
-
-// CompileReservation implements schema.HolderFinder. An existing hold is inserted with its own id. The INSERT then
-// meets the primary key, which locks that row alone. Meeting the unique key would also lock a gap.
-func (d dialect) CompileReservation(l *schema.Layout, hold *schema.Insertion, _ string, holds []schema.Reservation) (*schema.Set, []schema.Reservation) {
-	id := l.Column(schema.RoleID)
-	if id.Default && (id.AutoIncrement || id.Kind != schema.KindInteger) {
-		hold.Add(l.Q(schema.RoleID), l.In(schema.RoleID, ":hold_id"))
-	}
-	// An INSERT that waits for a key blocks the gap before it. Before the first hold of a queue, that is the gap
-	// into which the other transaction is about to insert its messages, so the two would deadlock. One more
-	// expired hold, whose key sorts first, divides the gap. Later ones sort earlier, so that they avoid it too.
-	var all []schema.Reservation
-	divider := fmt.Sprintf(" %x%s", math.MaxInt64-time.Now().UnixMicro(), schema.NewID()[24:])
-	fits := l.Misfit(schema.RoleUnique, divider) == nil
-	divided := make(map[string]bool)
-	for _, h := range holds {
-		if fits && !h.Exists && !divided[h.Group] {
-			divided[h.Group] = true
-			all = append(all, schema.Reservation{Group: h.Group, Key: divider, ID: schema.GenerateID(id)})
-		}
-	}
-	return withOnKey(d.CompileSet(l, hold, schema.SetForm{}), l, ""), append(all, holds...)
 }
 
 // withOnKey makes an INSERT lock and keep the rows that it meets. first runs before it.

@@ -238,7 +238,7 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*pendingIn
 		if m.Unique.For > 0 {
 			b.linkHold(t, *m, args)
 		}
-		a := &pendingInsert{index: i, Unique: m.Unique, args: args, texts: texts, resultAt: answer, found: schema.OnceDone}
+		a := &pendingInsert{index: i, message: m, Unique: m.Unique, args: args, texts: texts, resultAt: answer, found: schema.OnceDone}
 		if answer >= 0 {
 			a.texts = append(slices.Clip(texts), t.keyed.record)
 			a.key = newKeyRow(a)

@@ -17,11 +17,11 @@ import (
 
 // newKeyRow returns the planner's view of a message with a unique key. The outbox has no sets for timed keys.
 func newKeyRow(a *pendingInsert) *insert.Row {
-	r := &insert.Row{Group: stateWaiting, Key: a.args["unique"].(string)}
+	key := a.args["unique"].(string)
 	if a.For > 0 {
-		r.Group, r.Kind, r.HoldID, r.NoLookup = schema.HoldGroup(stateWaiting), insert.Timed, a.args["hold_id"], true
+		return &insert.Row{Group: schema.HoldGroup(stateWaiting), Key: key, Kind: insert.Timed, HoldID: a.args["hold_id"], Period: a.For, NoLookup: true}
 	}
-	return r
+	return &insert.Row{Group: stateWaiting, Key: key}
 }
 
 // duplicate reports whether the plan has found that the message needs no statement.
@@ -39,14 +39,20 @@ func (b *Box) planKeys(ctx context.Context, ex driver.Execer, inTx bool, t *tabl
 	if len(all) == 1 || keys == nil {
 		return nil, nil
 	}
-	table := database.KeyTable{
-		Operation: b.operation(ctx, "outbox record"), Layout: t.side, Ex: ex, InTx: inTx, Pinned: t.keyed.Pinned,
-		Hold: func() *schema.Insertion { return schema.HoldRow(t.side) },
+	p, err := database.PlanKeys(ctx, database.KeyTable{
+		Operation: b.operation(ctx, "outbox record"), Layout: t.side, Ex: ex, InTx: inTx, Rules: t.keyRules, Pinned: t.keyed.Pinned,
+		Hold: func() *schema.Insertion { return schema.HoldRowOwnedByID(t.side) },
+	}, keys)
+	for _, a := range all {
+		if a.key == nil {
+			continue
+		}
+		a.args["absent"], a.args["superseded"] = p.Hints(a.key)
+		if a.key.ByKey { // the hold has got another id
+			a.args["hold_id"] = a.key.HoldID
+			b.linkHold(t, *a.message, a.args)
+		}
 	}
-	if t.sets != nil {
-		table.Rules = t.sets.rules
-	}
-	p, err := database.PlanKeys(ctx, table, keys)
 	arrange(p, all)
 	return p, err
 }
@@ -61,15 +67,6 @@ func arrange(p *database.KeyPlan, all []*pendingInsert) []*pendingInsert {
 	send, duplicates := insert.Arrange(p.Plan, all, func(a **pendingInsert) *insert.Row { return (*a).key })
 	for _, a := range duplicates {
 		a.found = schema.OnceThere
-	}
-	for _, a := range send {
-		switch {
-		case a.key == nil:
-		case a.key.Way == insert.Free && p.InTx:
-			a.args["absent"] = int64(1)
-		case a.key.Repeated:
-			a.args["superseded"] = a.key.Key // see [schema.Layout.Once]
-		}
 	}
 	return send
 }

@@ -24,16 +24,18 @@ type sets struct {
 	commits       database.GroupCommit[struct{}, []*pendingInsert]
 }
 
-// readSets returns the set statements, or nil if the tables need a statement per message.
+// readSets returns the set statements, or nil if the tables need a statement per message. It also sets t.keyRules.
 func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record, side *schema.Insertion) (*sets, error) {
 	if t.autoID { // a row of the side table needs the id of its record
 		return nil, nil
 	}
 	rules, err := database.ReadSetRules(ctx, b.db, ex, t.records)
+	t.keyRules = schema.SetRules{Reserves: rules.Reserves, Bytes: rules.Bytes}
 	if err != nil || rules.Rows == 0 {
 		return nil, err
 	}
 	other, err := database.ReadSetRules(ctx, b.db, ex, t.side)
+	t.keyRules.Reserves = other.Reserves
 	if err != nil || other.Rows == 0 {
 		return nil, err
 	}
@@ -47,6 +49,7 @@ func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record,
 	if rules.Guard != "" { // both statements insert, or neither does
 		rules.Guard += " AND " + other.Guard
 	}
+	t.keyRules = rules
 	form := schema.SetForm{Guard: rules.Guard}
 	return &sets{rules: rules, sideRow: side, records: b.db.Dialect.CompileSet(t.records, record, form), side: b.db.Dialect.CompileSet(t.side, side, form)}, nil
 }

@@ -77,17 +77,18 @@ type tables struct {
 	fragility     schema.Fragility
 	countsRows    bool // see [schema.Layout.Counts]
 
-	insert    []string    // inserts a record and its side table row
-	expiring  []string    // like insert, with an expiry; nil without that column
-	keyed     *keyed      // like insert, with a unique key; nil if unsupported
-	sets      *sets       // like insert, for many messages; nil if unsupported
-	errNoKeys error       // why keyed is nil
-	marked    string      // selects 1 if the record is marked, else 0; no row if it is missing
-	latest    string      // like marked, but ignores the transaction's snapshot
-	mark      [3][]string // by [ending]; the first statement changes no row if already marked
-	sideMark  []string    // the fallback if the records table rejects a mark, or nil
-	exists    string      // selects a row if the record exists
-	orphan    string      // deletes the side table row of a missing record
+	insert    []string        // inserts a record and its side table row
+	expiring  []string        // like insert, with an expiry; nil without that column
+	keyed     *keyed          // like insert, with a unique key; nil if unsupported
+	sets      *sets           // like insert, for many messages; nil if unsupported
+	keyRules  schema.SetRules // those of sets; without sets, only what reserves holds
+	errNoKeys error           // why keyed is nil
+	marked    string          // selects 1 if the record is marked, else 0; no row if it is missing
+	latest    string          // like marked, but ignores the transaction's snapshot
+	mark      [3][]string     // by [ending]; the first statement changes no row if already marked
+	sideMark  []string        // the fallback if the records table rejects a mark, or nil
+	exists    string          // selects a row if the record exists
+	orphan    string          // deletes the side table row of a missing record
 
 	receipts atomic.Pointer[receipts] // nil until the table was found; see [Box.receiptsIfAny]
 	mayMark  atomic.Bool              // see [Box.checkReceiptPrivileges]

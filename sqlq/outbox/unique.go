@@ -64,7 +64,8 @@ func (t *tables) buildKeyed(ctx context.Context, ex driver.Execer, d schema.Dial
 
 // pendingInsert is one message of a Record or Publish call, with the results of its statements.
 type pendingInsert struct {
-	index int
+	index   int
+	message *settle.Message
 	settle.Unique
 	args      schema.Args
 	texts     []string    // its statements
@@ -171,11 +172,7 @@ func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, 
 			keys[i] = schema.WantedKey{StoredKey: a.key.StoredKey, LocksHolder: a.For > 0}
 		}
 	}
-	var rules schema.SetRules
-	if t.sets != nil {
-		rules = t.sets.rules
-	}
-	errs := database.UncommittedKeys(ctx, b.db, tx, t.side, rules, keys)
+	errs := database.UncommittedKeys(ctx, b.db, tx, t.side, t.keyRules, keys)
 	if errs == nil {
 		return nil
 	}

@@ -20,7 +20,7 @@ import (
 
 // SetRules implements schema.Dialect.
 func (d dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout) (schema.SetRules, error) {
-	rules := schema.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
+	rules := schema.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true, Reserves: true}
 	// A set finds repeated keys by comparing their bytes, so the collation must do the same.
 	rows, err := db.Query(ctx, "SELECT "+rules.Guard+`, NOT EXISTS (SELECT 1 FROM pg_attribute AS a JOIN pg_collation AS c ON c.oid = a.attcollation
 		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic)`, l.Ref(), l.Unique, l.Group)
@@ -169,14 +169,15 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 	}}
 }
 
-// CompileReservation implements schema.HolderFinder. ON CONFLICT locks a row even if it does not update it.
-func (dialect) CompileReservation(l *schema.Layout, hold *schema.Insertion, guard string, holds []schema.Reservation) (*schema.Set, []schema.Reservation) {
+// ReserveSteps implements schema.HolderFinder. ON CONFLICT locks a row even if it does not update it. If a trigger
+// makes a new hold last, that hold would keep out its own message, so the cast raises an error.
+func (dialect) ReserveSteps(l *schema.Layout, hold *schema.Insertion, holds []schema.Reservation) []driver.Step {
 	var p setParams
 	text := p.bind(hold.Select(""))
-	text += fmt.Sprintf(" FROM %s WHERE %s %s DO UPDATE SET %s = excluded.%[4]s WHERE false", p.rows(), guard, onKey(l), l.Q(schema.RoleRetryAfter))
-	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []driver.Step {
-		return []driver.Step{{SQL: text, Args: p.args(rows)}}
-	}}, holds
+	text = fmt.Sprintf("WITH settle_new AS (%s FROM %s %s DO UPDATE SET %s = excluded.%[4]s WHERE false RETURNING %[4]s) "+
+		"SELECT CAST('a trigger has changed the period of a unique key: ' || count(*) AS int) FROM settle_new AS t WHERE %s HAVING count(*) > 0",
+		text, p.rows(), onKey(l), l.Q(schema.RoleRetryAfter), l.HoldLasts())
+	return []driver.Step{{SQL: text, Args: p.args(schema.ReservationRows(p.names, holds))}}
 }
 
 // The states of a set with keys.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/insert"
@@ -114,26 +115,40 @@ func storedKeys(rows []*insert.Row) []schema.StoredKey {
 	return keys
 }
 
+// reserveMargin is how long a call may wait for locks, as far as Reserve prepares for holds that expire meanwhile.
+const reserveMargin = time.Minute
+
 // Reserve implements [insert.Table].
 func (t *KeyTable) Reserve(rows []*insert.Row) (bool, error) {
-	holds := make([]schema.Reservation, len(rows))
-	for i, r := range rows {
-		holds[i] = schema.Reservation{StoredKey: r.StoredKey, ID: r.HoldID}
-	}
+	hold := t.Hold()
+	changesID := hold.Owner == t.Layout.Q(schema.RoleID)
+	holders := make([]schema.Holder, len(rows))
 	if t.Rules.KeyIndex != "" {
-		holders, err := t.read(rows, schema.HolderForm{Condition: "TRUE"})
-		if err != nil {
+		form := schema.HolderForm{Condition: "TRUE"}
+		if changesID {
+			form.Condition = t.Layout.HoldOutlasts(reserveMargin)
+		}
+		var err error
+		if holders, err = t.read(rows, form); err != nil {
 			return false, err
 		}
-		for i, h := range holders {
-			if !h.Free {
-				holds[i].ID, holds[i].Exists = cmp.Or(h.ID, h.Other), true
-			}
-		}
 	}
-	err := t.DB.Within(t.ctx, t.Ex, t.Layout.ReserveSteps(t.Rules, t.Hold(), holds), schema.Fragile, true)
+	// A hold that the lookup has found is locked by its id, unless that id may change. The change also needs
+	// the lock of the key's index entry, which another transaction could take while it waits for the row.
+	holds := make([]schema.Reservation, len(rows))
+	for i, h := range holders {
+		holds[i] = schema.Reservation{StoredKey: rows[i].StoredKey, ID: cmp.Or(h.ID, rows[i].HoldID), Exists: h.ID != nil}
+		holds[i].ChangesID = changesID && h.ID == nil && (!h.Free || rows[i].Period < reserveMargin)
+	}
+	err := t.DB.Within(t.ctx, t.Ex, t.Layout.ReserveSteps(t.Rules, hold, holds), schema.Fragile, true)
 	switch {
 	case err == nil:
+		for i, h := range holds {
+			if !h.Exists {
+				rows[i].HoldID = h.ID
+				rows[i].ByKey = true
+			}
+		}
 		return true, nil
 	case errors.Is(err, ErrTxAborted) || !Classify(t.DB, err).Recurs():
 		return false, fmt.Errorf("locking unique keys: %w", err)

@@ -11,7 +11,8 @@ type Table interface {
 	// Find returns the holder of each row's key, and waits for no lock. The rows have one kind.
 	Find(rows []*Row) ([]schema.Holder, error)
 	// Reserve locks the holds of Timed rows in order, until the application's transaction ends. It creates an
-	// expired hold for a key that has none. It returns false if the table rejects that, and nothing has changed.
+	// expired hold for a key that has none, and may set HoldID and ByKey. It returns false if the table rejects
+	// that, and nothing has changed.
 	Reserve(rows []*Row) (bool, error)
 }
 
@@ -33,7 +34,7 @@ type Plan struct {
 
 	table    Table
 	rows     []*Row
-	repeated map[schema.StoredKey]bool
+	byKey    map[schema.StoredKey][]*Row
 	reserved bool // the transaction has locked all holds
 	retries  int  // how often a set has failed
 	inOrder  bool // no row is sent after later ones
@@ -45,35 +46,32 @@ const maxRetries = 3
 // New plans rows, which are in the order of their messages. The plan is valid even after an error,
 // which may have aborted the transaction that the table reads in.
 func New(table Table, opts Options, rows []*Row) (*Plan, error) {
-	p := &Plan{Options: opts, table: table, rows: rows, repeated: make(map[schema.StoredKey]bool)}
+	p := &Plan{Options: opts, table: table, rows: rows, byKey: make(map[schema.StoredKey][]*Row, len(rows))}
 	sets := opts.Rules.Keys && opts.Rules.Rows > 0
 	var holds []*Row
-	latest := make(map[schema.StoredKey]*Row, len(rows))
 	for _, r := range rows {
 		r.Shape, r.Holder, r.Repeated = Shape{Kind: r.Kind}, nil, false
 		if sets && r.Kind == Plain && opts.Rules.KeyIndex == "" {
 			r.Way = Unchecked
 		}
-		if earlier := latest[r.StoredKey]; earlier != nil {
-			earlier.Repeated = true
-			p.repeated[r.StoredKey] = true
+		if earlier := p.byKey[r.StoredKey]; earlier != nil {
+			earlier[len(earlier)-1].Repeated = true
 		} else if r.Kind == Timed {
 			holds = append(holds, r)
 		}
-		latest[r.StoredKey] = r
-	}
-	if !sets {
-		p.rows = nil
-		return p, nil
+		p.byKey[r.StoredKey] = append(p.byKey[r.StoredKey], r)
 	}
 	// The messages are inserted in the call's order. If each took its hold only then, two transactions with
 	// the same keys in different orders would deadlock.
-	if opts.InTx && len(holds) > 1 {
+	if opts.InTx && opts.Rules.Reserves && len(holds) > 1 {
 		slices.SortFunc(holds, Compare)
 		var err error
 		if p.reserved, err = table.Reserve(holds); err != nil {
 			return p, err
 		}
+	}
+	if !sets {
+		p.rows = nil
 	}
 	p.lookUp()
 	return p, p.Skipped
@@ -84,7 +82,7 @@ func New(table Table, opts Options, rows []*Row) (*Plan, error) {
 func (p *Plan) lookUp() {
 	var byKind [Timed + 1][]*Row
 	for _, r := range p.rows {
-		if r.Way == Single && !r.NoLookup && !p.repeated[r.StoredKey] && (r.Kind != Timed || p.reserved || !p.InTx) {
+		if r.Way == Single && !r.NoLookup && len(p.byKey[r.StoredKey]) == 1 && (r.Kind != Timed || p.reserved || !p.InTx) {
 			byKind[r.Kind] = append(byKind[r.Kind], r)
 		}
 	}
@@ -170,6 +168,19 @@ func (p *Plan) forget() {
 	for _, r := range p.rows {
 		r.Forget()
 	}
+}
+
+// Hints returns the parameters :absent and :superseded for the statements of a row; see [schema.Layout.Once].
+func (p *Plan) Hints(r *Row) (absent int64, superseded any) {
+	switch {
+	case p.byKey[r.StoredKey][0].ByKey:
+		return schema.ReservedByKey, nil
+	case r.Way == Free && p.InTx:
+		return 1, nil
+	case r.Kind == Plain && r.Repeated:
+		return 0, r.Key
+	}
+	return 0, nil
 }
 
 // Arrange divides messages into those to send and the duplicates. of returns a message's row, or nil.

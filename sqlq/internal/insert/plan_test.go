@@ -159,7 +159,7 @@ func keyed(kind Kind, key int, body string) message {
 }
 
 func rulesFor(keyIndex string) schema.SetRules {
-	return schema.SetRules{Rows: 25, Keys: true, KeyIndex: keyIndex}
+	return schema.SetRules{Rows: 25, Keys: true, Reserves: true, KeyIndex: keyIndex}
 }
 
 func TestPlan_BulkCallEqualsSingleCalls(t *testing.T) {

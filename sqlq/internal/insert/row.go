@@ -13,6 +13,7 @@ package insert
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -50,16 +51,18 @@ type Shape struct {
 	Late bool
 }
 
-// Row is a message with a unique key. The caller sets StoredKey, Kind and the next three fields.
+// Row is a message with a unique key. The caller sets StoredKey, Kind and the next four fields.
 type Row struct {
 	schema.StoredKey // of a Timed key, that of its hold
 	Shape
-	HoldID   any  // the id for a new hold, or nil if the database generates it
-	NoLookup bool // the row's holder is not looked up
-	Ordered  bool // a later message has the same Message.Key, and must not overtake this one
+	HoldID   any           // the id for a new hold, or nil if the database generates it
+	Period   time.Duration // of a hold whose id links it to its message
+	NoLookup bool          // the row's holder is not looked up
+	Ordered  bool          // a later message has the same Message.Key, and must not overtake this one
 
 	Holder   any  // the holder's id, for Duplicate, Lock and Renew
 	Repeated bool // a later row has the same key
+	ByKey    bool // [Table].Reserve has locked the hold by its key
 }
 
 // Forget gives up what a lookup has found out about a row that is still to be sent. It reports whether

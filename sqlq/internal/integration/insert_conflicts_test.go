@@ -43,12 +43,40 @@ func newOutbox(t *testing.T, b bulkDatabase) *outbox.Box {
 	return box
 }
 
+// timedTable returns a standard table. The one named text_ids has ids that settle generates.
+func timedTable(name, queue string) sqlq.Table {
+	table := sqlq.Jobs(name, queue)
+	if name == "text_ids" {
+		table.IDType = "varchar(64)"
+	}
+	return table
+}
+
+// forbidSets changes a table so that each message with a key needs statements of its own.
+func forbidSets(t *testing.T, b bulkDatabase, table string) {
+	if b.Dialect.Name() != sqltest.Postgres {
+		sqltest.Exec(t, b.Database, "ALTER TABLE "+table+" MODIFY unique_key VARBINARY(255)")
+		return
+	}
+	sqltest.Exec(t, b.Database, "CREATE OR REPLACE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'")
+	sqltest.Exec(t, b.Database, "CREATE TRIGGER keep BEFORE INSERT ON "+table+" FOR EACH ROW EXECUTE FUNCTION keep()")
+}
+
 func TestPublishIn_TimedKeysInAnyOrderDoNotDeadlock(t *testing.T) {
 	eachBulkServer(t, func(t *testing.T, b bulkDatabase) {
-		box := newOutbox(t, b)
-		sqltest.Create(t, b.Database, sqlq.Jobs("jobs", "main"))
+		boxes := make(map[string]*outbox.Box)
+		for _, table := range []string{"jobs", "text_ids", "no_sets"} {
+			sqltest.Create(t, b.Database, timedTable(table, "main"))
+			boxes[table] = outbox.New(b.handle, outbox.Standard(table+"_outbox"), outbox.Options{})
+			require.NoError(t, boxes[table].CreateTable(t.Context()))
+		}
+		for _, table := range []string{"no_sets", "no_sets_outbox_relay"} {
+			forbidSets(t, b, table)
+		}
+		boxes["no_sets"] = outbox.New(b.handle, outbox.Standard("no_sets_outbox"), outbox.Options{})
 		type round struct {
 			level         sql.IsolationLevel
+			table         string
 			keys, perCall int
 			old           bool // a third of the keys are held, and a third have expired holds
 			outbox        bool
@@ -58,16 +86,18 @@ func TestPublishIn_TimedKeysInAnyOrderDoNotDeadlock(t *testing.T) {
 			if level == sql.LevelRepeatableRead && b.Dialect.Name() == sqltest.Postgres {
 				continue // it has serialization failures instead
 			}
-			rounds = append(rounds, round{level, 60, 60, false, false}, round{level, 3, 3, false, false}, round{level, 60, 60, true, false}, round{level, 12, 12, true, true})
-			// On MySQL at REPEATABLE READ, a transaction that meets a newer key can block every other insert.
-			if level == sql.LevelReadCommitted || !strings.HasSuffix(t.Name(), sqltest.MySQL) {
-				rounds = append(rounds, round{level, 60, 30, false, false}, round{level, 60, 30, true, false}, round{level, 16, 8, false, true})
+			rounds = append(rounds, round{level, "jobs", 60, 60, false, false}, round{level, "jobs", 3, 3, false, false},
+				round{level, "jobs", 60, 60, true, false}, round{level, "jobs", 12, 12, true, true})
+			for _, old := range []bool{false, true} { // the keys of the calls overlap partly
+				rounds = append(rounds, round{level, "jobs", 60, 30, old, false}, round{level, "jobs", 9, 4, old, false},
+					round{level, "jobs", 18, 9, old, true}, round{level, "text_ids", 18, 9, old, false},
+					round{level, "no_sets", 18, 9, old, false}, round{level, "no_sets", 18, 9, old, true})
 			}
 		}
 		for n, r := range rounds {
 			t.Run(fmt.Sprintf("%+v", r), func(t *testing.T) {
 				name := fmt.Sprint("q", n)
-				q := engine.NewQueue(b.Database, sqlq.Jobs("jobs", name))
+				q, box := engine.NewQueue(b.Database, timedTable(r.table, name)), boxes[r.table]
 				publishIn, publish := q.PublishIn, q.Publish
 				if r.outbox {
 					publishIn, publish = box.PublishIn, box.Publisher().Publish
@@ -117,7 +147,7 @@ func TestPublishIn_TimedKeysInAnyOrderDoNotDeadlock(t *testing.T) {
 					assert.Equal(t, 1, n, key)
 				}
 				var bodies []string
-				for _, row := range rowsOf(t, b.Database, 1, "SELECT payload FROM jobs WHERE queue = '"+name+"' ORDER BY id") {
+				for _, row := range rowsOf(t, b.Database, 1, "SELECT payload FROM "+r.table+" WHERE queue = '"+name+"' ORDER BY id") {
 					bodies = append(bodies, row[0])
 				}
 				for _, m := range pendingOf(t, box) {

@@ -12,47 +12,61 @@ import (
 // This file describes the statements for the holders of many unique keys. A key's holder is the row that has it.
 // Package insert decides which of them run.
 
-// HolderFinder is a dialect with set statements for holders. It is required for [SetRules].Keys.
+// HolderFinder is a dialect with set statements for holders. It is required for [SetRules].Keys and Reserves.
 type HolderFinder interface {
 	// CompileHolderSet returns the statement that visits the holder t of each row's key :unique in :group, in
 	// order. It reports [OnceThere] if the holder meets the condition, and [SetMissed] otherwise. The id is
 	// nil if there is no holder.
 	CompileHolderSet(l *Layout, form HolderForm) *Set
-	// CompileReservation returns the statement that locks the hold of each row's key, in order, and inserts hold
-	// where there is none. It changes no existing hold. The dialect may add reservations that it needs.
-	CompileReservation(l *Layout, hold *Insertion, guard string, holds []Reservation) (*Set, []Reservation)
+	// ReserveSteps returns the steps that lock each of holds in order, and insert hold where there is none. They
+	// change no existing hold. It may give another ID to those that do not exist.
+	ReserveSteps(l *Layout, hold *Insertion, holds []Reservation) []driver.Step
 }
 
 // Reservation is a hold to lock or to create.
 type Reservation struct {
 	StoredKey
-	ID     any  // nil if the database generates it
-	Exists bool // a lookup has found the hold with that id; only with a KeyIndex
+	ID        any  // nil if the database generates it
+	Exists    bool // the hold is locked by that id, which a lookup has found; only with a KeyIndex
+	ChangesID bool // a message may take over the hold, and give it that id; see [HoldRowOwnedByID]
+	Offset    any  // the parameter :offset, for the dialect's own use
 }
+
+// ReservedByKey is the parameter :absent of a timed key whose hold the transaction has reserved, and not by its id.
+const ReservedByKey = 3
 
 // ReserveSteps returns the steps that lock holds in order. The holds that they create have expired, so they
 // keep no message out. Consumers delete those that no message renews.
 func (l *Layout) ReserveSteps(rules SetRules, hold *Insertion, holds []Reservation) (steps []driver.Step) {
-	set, holds := l.d.(HolderFinder).CompileReservation(l, hold, rules.Guard, holds)
-	getters := set.Getters()
+	rules.Rows = cmp.Or(rules.Rows, 1000)
 	for len(holds) > 0 {
-		values := make([]Values, rules.SetLen(len(holds), func(i int) (int, bool) { return RowOverhead + len(holds[i].Group) + len(holds[i].Key), true }))
-		for i, h := range holds[:len(values)] {
-			values[i].Unique = &UniqueKey{Group: h.Group, Key: h.Key, ID: h.ID, HoldFor: -time.Minute.Microseconds(), Headers: "{}"}
-		}
-		holds = holds[len(values):]
-		steps = append(steps, set.Steps(SetRows{
-			Len:    len(values),
-			Value:  func(row, param int) any { return getters[param](&values[row]) },
-			Report: func(int, int, any) {},
-		})...)
+		n := rules.SetLen(len(holds), func(i int) (int, bool) { return RowOverhead + len(holds[i].Group) + len(holds[i].Key), true })
+		steps = append(steps, l.d.(HolderFinder).ReserveSteps(l, hold, holds[:n])...)
+		holds = holds[n:]
 	}
 	return steps
+}
+
+// ReservationRows returns holds as the rows of a set statement whose parameters have these names.
+func ReservationRows(names []string, holds []Reservation) SetRows {
+	return SetRows{Len: len(holds), Value: func(row, param int) any {
+		h := &holds[row]
+		if names[param] == "offset" {
+			return h.Offset
+		}
+		key := UniqueKey{Group: h.Group, Key: h.Key, ID: h.ID, HoldFor: -time.Minute.Microseconds(), Headers: "{}"}
+		return key.of(Param(slices.Index(paramNames[:], names[param])))
+	}}
 }
 
 // HoldLasts returns the condition that a hold t has not expired.
 func (l *Layout) HoldLasts() string {
 	return fmt.Sprintf("t.%s > %s", l.Q(RoleRetryAfter), l.d.Now(l.Column(RoleRetryAfter)))
+}
+
+// HoldOutlasts returns the condition that a hold t lasts for longer than d.
+func (l *Layout) HoldOutlasts(d time.Duration) string {
+	return fmt.Sprintf("t.%s > %s", l.Q(RoleRetryAfter), l.d.Later(l.Column(RoleRetryAfter), fmt.Sprint(d.Microseconds())))
 }
 
 // RenewForm returns the form that gives expired holds the period and the owner of hold. It fails if a hold

@@ -81,8 +81,22 @@ func (c Column) ParseID(text string) (any, error) {
 }
 
 // NewID generates an id for a column that is not an integer. A UUID has the form of version 7.
-func (c Column) NewID() (any, error) {
-	id := NewID()
+func (c Column) NewID() (any, error) { return c.formatID(NewID()) }
+
+// AdjacentIDs returns a function for the n-th of some new ids. They ascend, and no other id sorts between them.
+// For an integer column, they are nil.
+func (c Column) AdjacentIDs() func(n int) any {
+	prefix := NewID()[:28]
+	return func(n int) any {
+		if id, err := c.formatID(fmt.Sprintf("%s%04x", prefix, n)); err == nil {
+			return id
+		}
+		return nil
+	}
+}
+
+// formatID converts a result of [NewID] for the column.
+func (c Column) formatID(id string) (any, error) {
 	if c.Kind == KindUUID {
 		at := id[3:16] // the time has three zeros before it, for some thousand years
 		random := id[16:]

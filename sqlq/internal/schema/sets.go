@@ -22,6 +22,8 @@ type SetRules struct {
 	Keys  bool   // [SetForm.Keyed] and [HolderFinder] are supported
 	// KeyIndex names the index of unique keys, if a set may get only keys that a lookup has found free.
 	KeyIndex string
+	// Reserves reports that [Layout.ReserveSteps] is supported. It needs no other set statement.
+	Reserves bool
 
 	Shares bool // unrelated callers may share a transaction
 	Plain  bool // a [Sturdy] table is known to have no custom constraint or trigger

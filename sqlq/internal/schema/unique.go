@@ -113,11 +113,20 @@ func HoldRow(l *Layout) *Insertion {
 	return row
 }
 
+// HoldRowOwnedByID is like [HoldRow], but a message that takes over an expired hold gives it the id :hold_id.
+func HoldRowOwnedByID(l *Layout) *Insertion {
+	hold := HoldRow(l)
+	if !l.Column(RoleID).Default {
+		hold.Owner = l.Q(RoleID)
+	}
+	return hold
+}
+
 // HoldGroup returns the group whose rows hold the timed keys (Unique.For) of a group's messages.
 func HoldGroup(group string) string { return group + "/unique" }
 
 // Once returns the statements of [Dialect.Once] for a row with the key :unique in the group :group.
-// They may also name :absent, which is 0 or a result of [KeyGuards].Peek. If timed is true,
+// They may also name :absent, which is 0, [ReservedByKey] or a result of [KeyGuards].Peek. If timed is true,
 // a separate row :hold_id in :hold_group holds the key for :hold_for microseconds; see [HoldGroup].
 // It has that id even if it takes over an expired hold.
 //
@@ -126,11 +135,7 @@ func HoldGroup(group string) string { return group + "/unique" }
 // The later message would otherwise find the key free, and be stored in place of the earlier one.
 func (l *Layout) Once(row *Insertion, timed bool) []string {
 	if timed {
-		hold := HoldRow(l)
-		if !l.Column(RoleID).Default {
-			hold.Owner = l.Q(RoleID)
-		}
-		return l.d.Once(l, row, hold)
+		return l.d.Once(l, row, HoldRowOwnedByID(l))
 	}
 	return l.d.Once(l, row.WithKey(l), nil)
 }
