@@ -188,7 +188,9 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 	for i, n := 0, 0; i < len(rows); i += n {
 		o := &rows[i]
 		n = in.nextSet(rows[i:])
-		steps = o.guard(steps, in.guards.before(o, ex))
+		if o.probes {
+			steps = o.guard(in, steps, o.key.Guard(in.guards.KeyGuards, database.IsImpatient(ex)))
+		}
 		o.written = 0
 		steps = o.countWritten(in, steps, -1)
 		switch _, fitsSet := in.shapeOf(o); {
@@ -209,7 +211,7 @@ func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []in
 		}
 		steps = o.countWritten(in, steps, 1)
 		if o.pins == 1 && n == 1 {
-			steps = append(steps, schema.ReleasingLocks(o.guard(nil, in.guards.pin)[0])...)
+			steps = append(steps, schema.ReleasingLocks(o.guard(in, nil, in.guards.Pin)[0])...)
 		}
 		for len(of) < len(steps) {
 			of = append(of, i)

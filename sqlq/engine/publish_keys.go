@@ -46,7 +46,7 @@ func (q *Queue) planKeys(ctx context.Context, ex Execer, inTx bool, in *inserts,
 	}
 	slices.Reverse(keys)
 	plan, err := database.PlanKeys(ctx, database.KeyTable{
-		Operation: q.inserting(ctx), Layout: in.layout, Ex: ex, Waiting: in.waiting.holders, Pinned: in.guards.pinned, Hold: in.holdRow,
+		Operation: q.inserting(ctx), Layout: in.layout, Ex: ex, Waiting: in.waiting.holders, Pinned: in.guards.Pinned, Hold: in.holdRow,
 		Rules: in.rules, InTx: inTx, Fragile: in.fragility == schema.Fragile,
 	}, keys)
 	for i := range rows {

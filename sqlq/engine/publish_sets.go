@@ -77,10 +77,11 @@ func (in *inserts) setFor(s shape) *setInsert {
 		return known.(*setInsert)
 	}
 	l := in.layout
-	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed, KeyIndex: in.rules.KeyIndex, Probe: s.probes}
-	form.Strict = s.Way == insert.Free && (s.probes || !in.rules.SkipsKeys(l, s.withID))
+	form := s.Form(in.rules, l, s.withID, s.probes)
+	form.Keyed = s.keyed
+	form.IDs = s.ids
 	if s.pins {
-		form.Pin = l.KeyGuards().Pin
+		form.Pin = in.guards.Pin
 	}
 	row := newInsertion(l, s.withID, s.expires || s.keyed)
 	set := &setInsert{}
@@ -134,7 +135,7 @@ func (in *inserts) holdSet(s shape, form schema.SetForm) *schema.Set {
 func (in *inserts) setSteps(steps []Step, rows []outgoing, ex Execer) []Step {
 	s, _ := in.shapeOf(&rows[0])
 	s.replies = s.ids && !s.keyed && in.readsReplies(ex)
-	s.Late = s.Late || s.Way == insert.Lock && in.guards.lock != nil && database.IsImpatient(ex)
+	s.Late = s.Late || s.Way == insert.Lock && in.guards.Lock != "" && database.IsImpatient(ex)
 	set := in.setFor(s)
 	for i := range rows {
 		rows[i].found = schema.OnceDone

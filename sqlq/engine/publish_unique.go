@@ -167,52 +167,25 @@ func (q *Queue) freeExpiredKeys(ctx context.Context, ex Execer, l *schema.Layout
 	return nil
 }
 
-// guards are compiled [KeyGuards]; nil where there is none.
+// guards are [KeyGuards] with their compiled statements.
 type guards struct {
-	peek, pin, probe, probeHold, lock, lockHold *schema.Statement
-	pinned                                      string
+	schema.KeyGuards
+	compiled map[string]*schema.Statement // by text
 }
 
 func compileGuards(l *schema.Layout) (g guards, err error) {
-	texts := l.KeyGuards()
-	g.pinned = texts.Pinned
-	for into, text := range map[**schema.Statement]string{
-		&g.peek: texts.Peek, &g.pin: texts.Pin, &g.probe: texts.Probe, &g.probeHold: texts.ProbeHold, &g.lock: texts.Lock, &g.lockHold: texts.LockHold,
-	} {
+	g = guards{KeyGuards: l.KeyGuards(), compiled: make(map[string]*schema.Statement)}
+	for _, text := range []string{g.Peek, g.Pin, g.Probe, g.ProbeHold, g.Lock, g.LockHold} {
 		if text != "" && err == nil {
-			*into, err = schema.CompileStatement(schema.DialectOf(l), text)
+			g.compiled[text], err = schema.CompileStatement(schema.DialectOf(l), text)
 		}
 	}
 	return g, err
 }
 
-// before returns the guard that keeps the insert of o on ex from waiting for its key, or nil.
-func (g guards) before(o *outgoing, ex Execer) *schema.Statement {
-	impatient := database.IsImpatient(ex)
-	switch {
-	case !o.probes:
-		return nil
-	case impatient && g.lock == nil: // the server limits the waits
-		return nil
-	case impatient && o.Unique.HoldFor > 0:
-		return g.lockHold
-	case impatient && o.Unique.Waiting:
-		return g.lock
-	case o.Unique.HoldFor > 0:
-		return g.probeHold
-	}
-	return g.probe
-}
-
 // failUncommitted fails all rows if [database.UncommittedKeys] finds a key, and reports whether it did.
 func (q *Queue) failUncommitted(ctx context.Context, tx Execer, in *inserts, rows []outgoing) bool {
-	keys := make([]schema.WantedKey, len(rows))
-	for i := range rows {
-		if key := rows[i].key; key != nil {
-			keys[i] = schema.WantedKey{StoredKey: key.StoredKey, LocksHolder: key.Kind != insert.Plain}
-		}
-	}
-	errs := database.UncommittedKeys(ctx, q.db, tx, in.layout, in.rules, keys)
+	errs := database.UncommittedKeys(ctx, q.db, tx, in.layout, in.rules, len(rows), func(i int) *insert.Row { return rows[i].key })
 	for i, err := range errs {
 		rows[i].fail(fmt.Errorf("%s: publishing: %w", q.name, err))
 	}
@@ -223,19 +196,19 @@ func (q *Queue) failUncommitted(ctx context.Context, tx Execer, in *inserts, row
 func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	var steps []Step
 	var same []*outgoing // a Peek without parameters has one answer for all rows
-	seen := make(map[[2]string]bool)
+	seen := make(map[schema.StoredKey]bool)
+	st := in.guards.compiled[in.guards.Peek]
 	for i := range rows {
 		o := &rows[i]
-		st := in.guards.peek
 		if st != nil && o.key != nil && o.key.Kind == insert.Plain && o.key.Way != insert.Free {
 			if len(st.Params) == 0 {
 				if same = append(same, o); len(same) > 1 {
 					continue
 				}
-			} else if key := [2]string{o.Group, o.Unique.Key}; seen[key] { // an earlier row may insert it
+			} else if seen[o.key.StoredKey] { // an earlier row may insert it
 				continue
 			} else {
-				seen[key] = true
+				seen[o.key.StoredKey] = true
 			}
 			steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: func(r Rows) error {
 				return driver.ScanOne(r, &o.Unique.Absent, &o.pins)
@@ -253,10 +226,11 @@ func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	return err
 }
 
-// guard adds a statement of the guards, if there is one.
-func (o *outgoing) guard(steps []Step, st *schema.Statement) []Step {
-	if st == nil {
+// guard adds the statement of the guards that has this text, unless the text is empty.
+func (o *outgoing) guard(in *inserts, steps []Step, text string) []Step {
+	if text == "" {
 		return steps
 	}
+	st := in.guards.compiled[text]
 	return append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: func(Rows) error { return nil }})
 }

@@ -153,11 +153,9 @@ func (b *Box) recordRun(ctx context.Context, tx driver.Execer, t *tables, run []
 		if probe.SQL != "" {
 			steps = append(steps, probe)
 		}
-		probes := probe.SQL != "" && t.sets.rules.KeyIndex != ""
-		strict := first.key.Way == insert.Free && (probes || !t.sets.rules.SkipsKeys(t.side, true))
-		side = b.db.Dialect.CompileSet(t.side, t.sets.sideRow.WithKey(t.side), schema.SetForm{
-			Keyed: true, Strict: strict, Probe: probes, Guard: t.sets.rules.Guard, KeyIndex: t.sets.rules.KeyIndex, Pin: first.guards[1],
-		})
+		form := first.key.Form(t.sets.rules, t.side, true, probe.SQL != "")
+		form.Pin = first.guards[1]
+		side = b.db.Dialect.CompileSet(t.side, t.sets.sideRow.WithKey(t.side), form)
 	}
 	guarded := true
 	report := func(a *pendingInsert, result int) {

@@ -145,34 +145,20 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 }
 
 // probe makes messages with a key fail instead of waiting for a lock; see [schema.KeyGuards]. It
-// reports whether any message has a key. An impatient transaction does not wait for a committed hold either.
+// reports whether any message has a key.
 func (t *tables) probe(all []*pendingInsert, impatient bool) (keyed bool) {
 	for _, a := range all {
-		switch {
-		case a.Key == "", a.duplicate():
-			continue
-		case impatient && t.keyed.Lock == "": // the server limits the waits
-		case a.For > 0 && impatient:
-			a.guards[0] = t.keyed.LockHold
-		case a.For > 0:
-			a.guards[0] = t.keyed.ProbeHold
-		default:
-			a.guards[0] = t.keyed.Probe
+		if a.key != nil && !a.duplicate() {
+			a.guards[0] = a.key.Guard(t.keyed.KeyGuards, impatient)
+			keyed = true
 		}
-		keyed = true
 	}
 	return keyed
 }
 
 // uncommittedKeys returns the error of a publish if [database.UncommittedKeys] finds a key.
 func (b *Box) uncommittedKeys(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert) error {
-	keys := make([]schema.WantedKey, len(all))
-	for i, a := range all {
-		if a.key != nil {
-			keys[i] = schema.WantedKey{StoredKey: a.key.StoredKey, LocksHolder: a.For > 0}
-		}
-	}
-	errs := database.UncommittedKeys(ctx, b.db, tx, t.side, t.keyRules, keys)
+	errs := database.UncommittedKeys(ctx, b.db, tx, t.side, t.keyRules, len(all), func(i int) *insert.Row { return all[i].key })
 	if errs == nil {
 		return nil
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/insert"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -33,13 +34,19 @@ type lockSkippingReader interface {
 	SkippingLocks(query string) string
 }
 
-// UncommittedKeys checks the keys of a publish in tx, if tx has [Patience.Search] or [Patience.Probe]. keys has
-// one element for each message. If an open transaction holds any key, or if a probe fails, the result has an error
-// for each message. It is nil otherwise, and if a search fails: the guards of the inserts then find the keys.
-func UncommittedKeys(ctx context.Context, db *Database, tx driver.Execer, l *schema.Layout, rules schema.SetRules, keys []schema.WantedKey) []error {
+// UncommittedKeys checks the keys of a publish in tx, if tx has [Patience.Search] or [Patience.Probe]. row returns
+// the key of each of n messages, or nil. If an open transaction holds any key, or if a probe fails, the result has an
+// error for each message. It is nil otherwise, and if a search fails: the guards of the inserts then find the keys.
+func UncommittedKeys(ctx context.Context, db *Database, tx driver.Execer, l *schema.Layout, rules schema.SetRules, n int, row func(int) *insert.Row) []error {
 	impatient, ok := tx.(impatientTx)
 	if !ok || !l.Has(schema.RoleUnique) {
 		return nil
+	}
+	keys := make([]schema.WantedKey, n)
+	for i := range keys {
+		if r := row(i); r != nil {
+			keys[i] = schema.WantedKey{StoredKey: r.StoredKey, LocksHolder: r.Kind != insert.Plain}
+		}
 	}
 	s := keySearch{db: db, tx: impatient, layout: l, rules: rules, keys: keys}
 	held := s.uncommitted(ctx)

@@ -51,6 +51,16 @@ type Shape struct {
 	Late bool
 }
 
+// Form returns the form of the set statement that inserts rows of this shape into l. withID reports that they bring
+// their ids, and probes that they must not wait for a lock.
+//
+// A set for free keys fails if a key is taken after all, unless it may wait and can skip that key. To skip it, the set
+// must tell its own rows from the holders by their ids.
+func (s Shape) Form(rules schema.SetRules, l *schema.Layout, withID, probes bool) schema.SetForm {
+	skips := !probes && rules.KeyIndex != "" && rules.IDs && (withID || l.Column(schema.RoleID).AutoIncrement)
+	return schema.SetForm{Keyed: true, Strict: s.Way == Free && !skips, Probe: probes, Guard: rules.Guard, KeyIndex: rules.KeyIndex}
+}
+
 // Row is a message with a unique key. The caller sets StoredKey, Kind and the next four fields.
 type Row struct {
 	schema.StoredKey // of a Timed key, that of its hold
@@ -74,6 +84,22 @@ func (r *Row) Forget() bool {
 	r.Shape = Shape{Kind: r.Kind}
 	r.Holder = nil
 	return true
+}
+
+// Guard returns the statement that makes the row's insert fail instead of waiting for its key, or "". An impatient
+// transaction does not wait for a committed row that is locked either.
+func (r *Row) Guard(g schema.KeyGuards, impatient bool) string {
+	switch {
+	case impatient && g.Lock == "": // the server limits the waits
+		return ""
+	case impatient && r.Kind == Timed:
+		return g.LockHold
+	case impatient && r.Kind != Plain:
+		return g.Lock
+	case r.Kind == Timed:
+		return g.ProbeHold
+	}
+	return g.Probe
 }
 
 // Compare orders rows by their stored keys. Transactions that lock holds in this order cannot

@@ -57,12 +57,6 @@ func (r SetRules) SetLen(n int, row func(i int) (size int, joins bool)) int {
 	return n
 }
 
-// SkipsKeys reports whether a set for keys that were free can skip those that are taken after all, and need not be
-// [SetForm].Strict. It tells its own rows from the holders by their ids. withID reports that the rows bring theirs.
-func (r SetRules) SkipsKeys(l *Layout, withID bool) bool {
-	return r.KeyIndex != "" && r.IDs && (withID || l.Column(RoleID).AutoIncrement)
-}
-
 // RowOverhead is added to the size of a row's values, for its numbers and its SQL.
 const RowOverhead = 64
 
