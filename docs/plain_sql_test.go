@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
@@ -35,6 +36,13 @@ func TestPlainSQL_EnqueuesATypedUniqueJob(t *testing.T) {
 			}
 			runPlainSQL(t, db, kind)
 			require.ErrorIs(t, enqueue(), settle.ErrDuplicate)
+			inserted, err := emails.Job(t.Context(), "1", "")
+			require.NoError(t, err)
+			assert.Equal(t, "acme", inserted.Message.Key)
+			assert.Equal(t, 5, inserted.Message.Priority)
+			assert.WithinDuration(t, inserted.Published.Add(time.Minute), inserted.Due, time.Millisecond)
+			_, err = emails.ChangeJobs(t.Context(), []string{"1"}, sqlq.JobChange{Action: sqlq.JobRunNow})
+			require.NoError(t, err)
 
 			ctx, stop := context.WithTimeout(t.Context(), sqltest.Deadline)
 			defer stop()
