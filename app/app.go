@@ -75,7 +75,8 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 	if c.TablePrefix != "" {
 		a.Scheduler.Table = c.TablePrefix + tableprefix.Schedules
 	}
-	a.batches = newBatchService(jobs, c.Batches)
+	// a.Control needs the runtime, whose UI needs the batches, so they read the same table through another value.
+	a.batches = newBatchService(jobs, c.Batches, control.New(db, control.Options{Schema: c.Control.Schema, Table: c.Control.Table}))
 
 	c.UI.Tables = append(slices.Clip(c.UI.Tables), jobs)
 	c.UI.Schedulers = append(slices.Clip(c.UI.Schedulers), a.Scheduler)

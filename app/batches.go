@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -39,13 +41,15 @@ type batchService struct {
 	markUsed context.CancelFunc
 }
 
-func newBatchService(jobs batch.Queue, o batch.Options) *batchService {
+func newBatchService(jobs batch.Queue, o batch.Options, ctl *control.Control) *batchService {
+	isSet := o != batch.Options{}
+	o.Control = cmp.Or(o.Control, ctl)
 	s := &batchService{Batches: batch.New(jobs, o), db: jobs.Database(), options: o}
 	s.used, s.markUsed = context.WithCancel(context.Background())
-	if o != (batch.Options{}) {
+	if isSet {
 		s.markUsed()
 	}
-	s.slow = batch.New(jobs, batch.Options{Every: unusedBatchInterval})
+	s.slow = batch.New(jobs, batch.Options{Every: unusedBatchInterval, Control: ctl})
 	return s
 }
 

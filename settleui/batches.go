@@ -32,7 +32,7 @@ func (h *handler) newBatchRow(ctx context.Context, bs *batch.Batches, st batch.S
 		row.Stall, err = bs.Batch(st.ID).Stalled(ctx)
 	}
 	if s := row.Stall; s != nil {
-		s.Text = escapeBidi(s.Text)
+		s.Text = escapeBidi(h.sees.stallText(s.Text))
 		s.Err = escapeBidi(h.sees.cause(s.Err))
 	}
 	return row, err

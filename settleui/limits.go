@@ -27,6 +27,7 @@ type limitedQueue struct {
 	Page          listPage // of the limits for single values
 	Searched      bool     // a search has selected them
 	MayChange     bool
+	DemandErr     string // why the jobs of the limits are unknown
 }
 
 // limitRow is one limit and its current use.
@@ -35,6 +36,11 @@ type limitRow struct {
 	Address  string          // empty if its key is hidden
 	Use      []control.Usage // the busiest keys first
 	MoreKeys int
+
+	stored control.Limit // with its key, even if that is hidden
+	// These are set only on the queue's own page; see addDemand.
+	Ready              int
+	AtLeast, Unmatched bool
 }
 
 // Scope describes the jobs that the limit applies to.
@@ -95,7 +101,7 @@ func (v visibility) newLimitedQueue(q control.Queue, search string, skip, size i
 		at.Limit = true
 		at.By = string(limit.By)
 		at.Key = limit.Key
-		row := limitRow{Limit: limit, Address: at.String()}
+		row := limitRow{Limit: limit, stored: limit, Address: at.String()}
 		for _, use := range q.Usage {
 			own := func(l control.Limit) bool { return l.By == use.By && l.Key == use.Key }
 			if own(limit) || use.By == limit.By && limit.Key == "" && !slices.ContainsFunc(q.Limits, own) {
@@ -167,6 +173,7 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 	}
 	view := controlPage{frame: h.frame("Pause and limits", r), At: at, Err: rejected, PauseLengths: pauseLengths}
 	view.Queue = h.sees.newLimitedQueue(shared, at.Name, skip, limitsShown, view.MayChange)
+	h.addDemand(ctx, &view.Queue, shared)
 	if i := slices.IndexFunc(shared.Limits, at.namesLimit); i >= 0 {
 		view.Edited = &limitRow{Limit: shared.Limits[i], Address: at.String()}
 		view.Input = inputOf(shared.Limits[i])

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/ops/jobtree"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 )
@@ -29,8 +30,10 @@ type tree struct {
 }
 
 type wait struct {
-	What  string
-	Until time.Time
+	Who     string // the job that waits; empty for that of the page
+	Address string // of that job
+	What    string
+	Until   time.Time
 }
 
 type undelivered struct{ Text, Cause, Address string }
@@ -62,6 +65,9 @@ func (h *handler) newTree(ctx context.Context, q queue, j *sqlq.Job, mayChange b
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	r := h.treeReader(q)
+	if sqlq.JobWaiting.Includes(j.Status) {
+		r.Shared = h.readShared(ctx)
+	}
 	read, err := r.Read(ctx, h.sees.record(*j))
 	t := tree{CallsOmitted: read.CallsOmitted, Form: address{Source: q.Key, Job: j.ID}.String(), Ticket: newTicket()}
 	if err != nil {
@@ -74,8 +80,8 @@ func (h *handler) newTree(ctx context.Context, q queue, j *sqlq.Job, mayChange b
 	if mayChange && h.sees.signals() && len(j.Steps) > 0 && jobtree.CanReceive(j) { // a job without steps is rarely a workflow
 		t.Signal = new(jobtree.Signal)
 	}
+	t.Waits = h.newWaits(ctx, q, wait{}, read.Waits)
 	for _, w := range read.Waits {
-		t.Waits = append(t.Waits, wait{cut(w.What(), 2*excerptSize), w.Until})
 		if t.Signal != nil && t.Signal.Name == "" {
 			t.Signal.Name = w.Signal
 			t.Signal.Round = w.Round
@@ -107,6 +113,35 @@ func (h *handler) newTree(ctx context.Context, q queue, j *sqlq.Job, mayChange b
 		t.Calls = append(t.Calls, shown)
 	}
 	return t
+}
+
+// readShared leaves time for the job's own table if the control table is unavailable.
+func (h *handler) readShared(ctx context.Context) waiting.Shared {
+	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
+	defer cancel()
+	return waiting.ReadShared(ctx, h.control())
+}
+
+// newWaits returns a line for each reason of a job, followed by those of its blocker if that has a page. who has the
+// fields that name the job.
+func (h *handler) newWaits(ctx context.Context, q queue, who wait, reasons []waiting.Reason) (all []wait) {
+	for _, r := range reasons {
+		all = append(all, wait{who.Who, who.Address, cut(h.sees.reason(r), causeSize), r.Until})
+		b := r.Blocker
+		if b == nil {
+			continue
+		}
+		in := q
+		if b.Queue != q.jobs.Table().GroupValue {
+			queues, _, _ := h.queues(ctx) // a table that cannot be read has no pages
+			in = queueOfGroup(queues, q.jobs.Table(), b.Queue)
+		}
+		if in.Key != "" {
+			blocker := wait{Who: cut("Job #"+b.ID, excerptSize), Address: memberAddress(in, b.ID)}
+			all = append(all, h.newWaits(ctx, q, blocker, b.Reasons)...)
+		}
+	}
+	return all
 }
 
 // parentLink returns the link to a parent job, or zero if its queue has no pages.

@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -32,7 +34,7 @@ const (
 	FieldHeaders Field = "headers"
 	// FieldProgress is the progress that a handler reports.
 	FieldProgress Field = "progress"
-	// FieldSteps is the names, results and cursors of durable steps, and what a job waits for.
+	// FieldSteps is the names, results and cursors of durable steps, and the steps that a job waits for.
 	// Hiding it also hides the values of signals.
 	FieldSteps Field = "steps"
 	// FieldResults is the result that a handler stores.
@@ -201,6 +203,29 @@ func (v visibility) cause(text string) string {
 	return hiddenError
 }
 
+// reason returns what a job waits for, without a hidden quote.
+func (v visibility) reason(r waiting.Reason) string {
+	isVisible := v.Errors
+	switch r.Kind {
+	case waiting.Sleep, waiting.Signal, waiting.Children:
+		isVisible = v.Steps
+	case waiting.Pause, waiting.Limit:
+		isVisible = v.limitKeys(r.By)
+	}
+	if isVisible {
+		return r.What
+	}
+	return cmp.Or(r.Plain, r.What)
+}
+
+// stallText returns the text of a stalled batch, without the member's reason if that may quote a hidden field.
+func (v visibility) stallText(text string) string {
+	if before, _, hasReason := strings.Cut(text, " waits for "); hasReason && !(v.Keys && v.Headers && v.Steps && v.Errors) {
+		return before + " is waiting."
+	}
+	return text
+}
+
 func (v visibility) status(s settle.Status) settle.Status {
 	if !v.Errors && s.Err != nil {
 		s.Err = errors.New(hiddenError)
@@ -229,6 +254,8 @@ func (v visibility) problemText(a control.Attention) string {
 		if before, _, quotes := strings.Cut(a.Text, ": "); quotes && (!v.Errors || a.Kind == symptom.Paused && !seesLimits) {
 			return before + "."
 		}
+	case symptom.Batch:
+		return v.stallText(a.Text)
 	case symptom.Limited:
 		if !seesLimits {
 			return "Messages arrive faster than a limit admits them."

@@ -64,7 +64,12 @@ func (s *shell) withBatches(do func(context.Context, *batch.Batches, batchReques
 		if _, err := t.browser(ctx); err != nil {
 			return err
 		}
-		bs, err := t.batches(ctx)
+		ctl, end, err := s.openControl()
+		if err != nil {
+			return err
+		}
+		defer end()
+		bs, err := t.batches(ctx, ctl)
 		if err != nil {
 			return err
 		}
@@ -82,12 +87,12 @@ func (s *shell) withBatches(do func(context.Context, *batch.Batches, batchReques
 }
 
 // batches returns the batches of the queue table.
-func (t *sqlBackend) batches(ctx context.Context) (*batch.Batches, error) {
+func (t *sqlBackend) batches(ctx context.Context, ctl *control.Control) (*batch.Batches, error) {
 	q, err := t.queue(ctx, t.table.Name) // any queue of the table
 	if err != nil {
 		return nil, err
 	}
-	return batch.New(q, batch.Options{}), nil
+	return batch.New(q, batch.Options{Control: ctl}), nil
 }
 
 // batchesList is `settle batches list`.
@@ -187,8 +192,8 @@ func explainIncompleteCancel(ctx context.Context, b *batch.Batch, pending int, e
 }
 
 // batchAttention returns the stalled batches of the queue table, if it has batches.
-func (t *sqlBackend) batchAttention(ctx context.Context) (all []control.Attention, err error) {
-	bs, err := t.batches(ctx)
+func (t *sqlBackend) batchAttention(ctx context.Context, ctl *control.Control) (all []control.Attention, err error) {
+	bs, err := t.batches(ctx, ctl)
 	if err != nil || bs.Table().Batch == "" {
 		return nil, err
 	}
@@ -196,8 +201,8 @@ func (t *sqlBackend) batchAttention(ctx context.Context) (all []control.Attentio
 }
 
 // uiBatches returns the batches of the queue table if it has their tables.
-func uiBatches(ctx context.Context, t *sqlBackend, skip func(format string, args ...any)) []*batch.Batches {
-	bs, err := t.batches(ctx)
+func uiBatches(ctx context.Context, t *sqlBackend, ctl *control.Control, skip func(format string, args ...any)) []*batch.Batches {
+	bs, err := t.batches(ctx, ctl)
 	if err != nil || bs.Table().Batch == "" {
 		return nil
 	}

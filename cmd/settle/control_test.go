@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -91,6 +92,6 @@ func TestLimitRows_ShowTheUseOfEachKey(t *testing.T) {
 		Name: "q", Known: true, Limits: []control.Limit{{Rate: 5}, {By: control.ByKey, Concurrency: 2}, {By: control.ByKey, Key: "vip", Concurrency: 9}},
 		Usage: []control.Usage{{By: control.ByKey, Key: "vip", Running: 3}, {By: control.ByKey, Key: "a", Running: 2, Waiting: 1, AtLimit: true}},
 	}
-	(&shell{out: &out}).print(nil, limitRows(q))
-	assert.Equal(t, "q queue - 5/s 0 0 q key (each) 2 - q key a 2 - 2 1 at the limit q key vip 9 - 3 0", strings.Join(strings.Fields(out.String()), " "))
+	(&shell{out: &out}).print(nil, limitRows(q, waiting.Demand{}))
+	assert.Equal(t, "q queue - 5/s 0 - q key (each) 2 - - q key a 2 - 2 - at the limit q key vip 9 - 3 -", strings.Join(strings.Fields(out.String()), " "))
 }

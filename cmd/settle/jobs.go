@@ -16,8 +16,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/ops/action"
-	"github.com/settlemq/settle/internal/ops/controlname"
 	"github.com/settlemq/settle/internal/ops/search"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -58,7 +58,7 @@ func (s *shell) jobsCommand() *cli.Command {
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag(0))),
 		s.command("causes", "count failed jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(), queueFlag(),
 			&cli.StringFlag{Name: "state", Usage: "count the jobs in `STATE` (default: the waiting jobs that have failed)"})),
-		s.command("show", "print one job with its arguments, attempts, progress, steps, waits, children and result", "QUEUE ID", s.jobsShow, []cli.Flag{
+		s.command("show", "print one job with what it waits for, its arguments, attempts, progress, steps, children and result", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 		}),
 		s.command("run", "make scheduled or retrying jobs due now, after confirmation", "QUEUE [ID...]", s.jobsRun, changing()),
@@ -117,10 +117,6 @@ type jobQueue struct {
 	isDeadGroup      bool         // it has only dead letters and completed rows
 	scan             tableScan    // zero if the command selects one queue
 	hint             argumentHint // set by listJobs
-
-	// Set by loadAttemptLimits.
-	fleet       control.Fleet
-	controlName string
 }
 
 func (s *shell) openJobs(ctx context.Context, name, deadLetter string) (_ *jobQueue, err error) {
@@ -215,25 +211,19 @@ func (t *sqlBackend) open(b sqlq.Browser, groups ...action.Entry) (queues []*job
 	return queues
 }
 
-// loadAttemptLimits reads the attempt limits that workers report. They stay unknown after an error.
-func (s *shell) loadAttemptLimits(ctx context.Context, queues ...*jobQueue) {
-	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) {
-		known, err := ctl.Queues(ctx)
-		if err != nil {
-			return
-		}
-		recorded, _ := ctl.Sources(ctx)
-		fleet, _ := ctl.Fleet(ctx, control.FleetOptions{})
-		for _, q := range queues {
-			q.fleet = fleet
-			q.controlName = controlname.Stored(known, recorded, q.Place())
-		}
-	})
+// loadShared reads the pauses, limits and workers that explain the jobs of t.
+func (s *shell) loadShared(ctx context.Context, t *sqlBackend) {
+	s.lookUp(ctx, func(ctx context.Context, ctl *control.Control) { t.shared = waiting.ReadShared(ctx, ctl) })
+}
+
+// maxAttempts returns the attempt limit of a job as workers report it, or 0.
+func (q *jobQueue) maxAttempts(job *sqlq.Job) int {
+	return q.shared.Fleet.MaxAttempts(q.shared.NameOf(q.Browser), job.Message.Type)
 }
 
 // attempts formats the attempts of a job, as in "7 of 25" if the limit is known.
 func (q *jobQueue) attempts(job *sqlq.Job) any {
-	if limit := q.fleet.MaxAttempts(q.controlName, job.Message.Type); limit > 0 {
+	if limit := q.maxAttempts(job); limit > 0 {
 		return fmt.Sprintf("%d of %d", job.Attempts, limit)
 	}
 	return job.Attempts
@@ -251,9 +241,16 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer done()
-	s.loadAttemptLimits(ctx, queues...)
-	pages.records = s.json
-	out := growingTable{shell: s, header: table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}}
+	// Only a search says what its jobs wait for, because that needs their whole records.
+	reasons := func(*jobQueue, sqlq.Job) []waiting.Reason { return nil }
+	if len(queues) > 0 {
+		s.loadShared(ctx, queues[0].sqlBackend)
+		if sel.searches() {
+			reasons = s.reasonsOf(ctx, queues[0].sqlBackend)
+		}
+	}
+	pages.records = s.json || sel.searches()
+	out := growingTable{shell: s, header: table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "waits for", "last error", "body"}}
 	found := false
 	next, err := s.listJobs(ctx, queues, sel, pages, out.flush, func(q *jobQueue, job *sqlq.Job) error {
 		queue := ""
@@ -267,7 +264,8 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		found = true
 		out.rows = append(out.rows, table.Row{
 			shownName(queue), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
-			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, causeWidth), preview(m.Body, job.Size),
+			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow),
+			line(waiting.Join(reasons(q, *job)), causeWidth), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
 		return nil
 	})

@@ -33,7 +33,7 @@ func jobJSON(q *jobQueue, job *sqlq.Job, queue string) *letter {
 	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
 	out.Job = job.ID
 	out.From = queue
-	out.MaxAttempts = q.fleet.MaxAttempts(q.controlName, job.Message.Type)
+	out.MaxAttempts = q.maxAttempts(job)
 	out.State = job.Status
 	out.UniqueKey = job.UniqueKey
 	out.jobRecord = recordOf(job)
@@ -65,7 +65,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer q.close()
-	s.loadAttemptLimits(ctx, q)
+	s.loadShared(ctx, q.sqlBackend)
 	job, err := q.Job(ctx, args[1], q.deadLetter)
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):

@@ -5,10 +5,12 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"text/tabwriter"
 	"time"
 
 	"github.com/settlemq/settle/internal/ops/jobtree"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 )
@@ -22,6 +24,7 @@ func (t *sqlBackend) treeReader(ctx context.Context) (r jobtree.Reader, err erro
 		return r, err
 	}
 	r.Jobs = q
+	r.Shared = t.shared
 	if q.Table().Batch != "" {
 		r.Batches = batch.New(q, batch.Options{})
 	}
@@ -62,7 +65,7 @@ func (s *shell) readTree(ctx context.Context, srv server, job *sqlq.Job) (tree j
 		tree.Tree, err = r.Read(ctx, job)
 	}
 	if err != nil {
-		s.note("warning: the job's signals, children or parent could not be read: %v", err)
+		s.note("warning: the job's reason, signals, children or parent could not be read: %v", err)
 	}
 	for _, call := range tree.Calls {
 		listed := listedCall{Call: call}
@@ -74,14 +77,34 @@ func (s *shell) readTree(ctx context.Context, srv server, job *sqlq.Job) (tree j
 	return tree
 }
 
+// reasonsOf returns a function that finds what the jobs of a search wait for. The function warns once of a failure,
+// because the jobs are still worth listing.
+func (s *shell) reasonsOf(ctx context.Context, t *sqlBackend) func(*jobQueue, sqlq.Job) []waiting.Reason {
+	open := sync.OnceValues(func() (*waiting.Reader, error) {
+		r, err := t.treeReader(ctx)
+		return r.Reasons(), err
+	})
+	var warned sync.Once
+	return func(q *jobQueue, job sqlq.Job) (all []waiting.Reason) {
+		if !sqlq.JobUnfinished.Includes(job.Status) {
+			return nil
+		}
+		r, err := open()
+		if err == nil {
+			job.Group = q.Table().GroupValue // a search of several queues omits it
+			all, err = r.Read(ctx, &job)
+		}
+		if err != nil {
+			warned.Do(func() { s.note("warning: what job %s waits for could not be read: %v", job.ID, err) })
+		}
+		return all
+	}
+}
+
 // fields returns the lines that the tree adds to the details of a job.
 func (t *jobTree) fields() (all [][2]string) {
 	for _, w := range t.Waits {
-		text := w.What()
-		if !w.Until.IsZero() {
-			text += " until " + formatTime(w.Until)
-		}
-		all = append(all, [2]string{"waits for", text})
+		all = append(all, [2]string{"waits for", w.String()})
 	}
 	for _, u := range t.Undelivered {
 		text := fmt.Sprintf("%s (job %s in %s): %s", u.Text(), u.ID, u.Queue, u.Cause)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle/internal/ops/search"
 	"github.com/settlemq/settle/internal/ops/userinput"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -154,25 +155,24 @@ func (s *shell) limitsList(ctx context.Context, cmd *cli.Command) error {
 		return s.group(ctx, cmd)
 	}
 	if len(s.args.values) > 0 {
-		return s.withQueue(ctx, func(_ context.Context, _ *control.Control, q control.Queue) error {
-			return s.printLimits([]control.Queue{q})
+		return s.withQueue(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+			return s.printLimits(ctx, ctl, []control.Queue{q})
 		})
 	}
-	return s.withControl(ctx, func(_ context.Context, _ *control.Control, all []control.Queue) error {
-		return s.printLimits(all)
-	})
+	return s.withControl(ctx, s.printLimits)
 }
 
-func (s *shell) printLimits(queues []control.Queue) error {
+func (s *shell) printLimits(ctx context.Context, ctl *control.Control, queues []control.Queue) error {
+	demand := s.readDemand(ctx, ctl, queues)
 	var rows []table.Row
 	for _, q := range queues {
 		if s.json {
-			if err := s.printJSON(controlJSON(q)); err != nil {
+			if err := s.printJSON(demandJSON(q, demand[q.Name])); err != nil {
 				return err
 			}
 			continue
 		}
-		rows = append(rows, limitRows(q)...)
+		rows = append(rows, limitRows(q, demand[q.Name])...)
 	}
 	switch {
 	case len(rows) > 0:
@@ -184,7 +184,7 @@ func (s *shell) printLimits(queues []control.Queue) error {
 }
 
 // limitRows returns a row for each limit and paused value of a queue, and for each key that is using a general limit.
-func limitRows(q control.Queue) (rows []table.Row) {
+func limitRows(q control.Queue, d waiting.Demand) (rows []table.Row) {
 	var note string
 	if !q.Known {
 		note = "no consumer has used this name"
@@ -197,9 +197,13 @@ func limitRows(q control.Queue) (rows []table.Row) {
 		if l.Concurrency == 0 && l.Rate == 0 {
 			row[9] = cmp.Or(note, "exempt")
 		}
+		if d.IsUnmatched(l) {
+			row[9] = cmp.Or(note, "no recent job has matched it")
+		}
+		row[8] = d.ReadyText(l.By, l.Key)
 		if use != nil {
 			row[7] = fmt.Sprint(use.Running)
-			row[8] = fmt.Sprint(use.Waiting)
+			row[8] = d.ReadyText(l.By, cmp.Or(l.Key, use.Key))
 			if use.AtLimit {
 				row[9] = "at the limit"
 			}

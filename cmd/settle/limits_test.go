@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/control"
@@ -103,7 +104,7 @@ func TestLimitsSet_LiftsOnlyWhatIsNone(t *testing.T) {
 
 func TestLimitRows_MarkAnExemptKey(t *testing.T) {
 	t.Parallel()
-	rows := limitRows(control.Queue{Name: "q", Known: true, Limits: []control.Limit{{By: control.ByKey, Key: "vip"}}})
+	rows := limitRows(control.Queue{Name: "q", Known: true, Limits: []control.Limit{{By: control.ByKey, Key: "vip"}}}, waiting.Demand{})
 	require.Len(t, rows, 1)
 	assert.Contains(t, rows[0], "exempt")
 }

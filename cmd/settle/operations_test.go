@@ -96,7 +96,7 @@ func (s *site) openAsOperator() (*sqlBackend, sqlq.Browser) {
 // operatorUI returns the web UI on the operator's connection, and the address of the queue "orders".
 func (s *site) operatorUI() (ui http.Handler, orders string) {
 	db, table := s.openAsOperator()
-	batches, err := db.batches(s.t.Context())
+	batches, err := db.batches(s.t.Context(), nil)
 	require.NoError(s.t, err)
 	ui = settleui.NewStandalone(settleui.Options{
 		Tables: []sqlq.Browser{table}, Batches: []*batch.Batches{batches}, Outboxes: []*outbox.Box{db.outbox("outbox")},

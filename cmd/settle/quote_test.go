@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -99,6 +100,6 @@ func TestHints_SelectTheirQueue(t *testing.T) {
 
 func TestLimitRows_ShowNamesAsTheyAre(t *testing.T) {
 	t.Parallel()
-	rows := limitRows(control.Queue{Name: "a  b", Limits: []control.Limit{{By: control.ByKey, Key: "acme ", Rate: 1}}})
+	rows := limitRows(control.Queue{Name: "a  b", Limits: []control.Limit{{By: control.ByKey, Key: "acme ", Rate: 1}}}, waiting.Demand{})
 	assert.Subset(t, rows[0], []any{"'a  b'", "'acme '"})
 }

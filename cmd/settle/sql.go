@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/format/tableprefix"
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -28,6 +29,7 @@ type sqlBackend struct {
 	columnNames map[string]string // column names from -column, by role
 	loaded      bool              // table has been matched to the database's columns
 	closeDB     func() error
+	shared      waiting.Shared // set by loadShared
 
 	roleErr error                            // why job states may be wrong; set by loadColumns
 	warn    func(format string, args ...any) // warns about roleErr; nil if the caller rejects it

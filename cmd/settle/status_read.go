@@ -125,7 +125,7 @@ func (s *shell) readDatabase(ctx context.Context, t *sqlBackend, r *statusReport
 		r.addDepth(controlname.Stored(r.known, recorded, q.Source.Place()), q, depths[i])
 	}
 	for name, table := range found.backends {
-		stalled, err := table.batchAttention(ctx)
+		stalled, err := table.batchAttention(ctx, r.ctl)
 		if err != nil {
 			r.skip("the batches of table %q: %v", name, err)
 		}

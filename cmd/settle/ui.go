@@ -147,7 +147,7 @@ func (s *shell) uiOptions(ctx context.Context, with uiTables, srv server, ctl *c
 		return o, usageErrorf("-outbox and -schedules need a database in -url")
 	}
 	for _, name := range slices.Sorted(maps.Keys(o.backends)) {
-		o.Batches = append(o.Batches, uiBatches(ctx, o.backends[name], skip)...)
+		o.Batches = append(o.Batches, uiBatches(ctx, o.backends[name], ctl, skip)...)
 	}
 	if skipped != nil { // so the overview does not claim that nothing needs attention
 		o.Sources = func(context.Context) ([]control.Watched, error) { return nil, skipped }

@@ -36,6 +36,7 @@ import (
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/internal/util/throttle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
@@ -69,6 +70,9 @@ type Options struct {
 	Keep time.Duration
 	// Every is the interval at which the service checks closed batches. The default is 500 ms.
 	Every time.Duration
+	// Control has the pauses, limits and workers that explain a [Stall]. It is only read. The default is the
+	// control table with the default name, in the schema of the job table. The app sets its own.
+	Control *control.Control
 	// Logger receives the service's failures, and the outages that handlers wait for. The default is
 	// the runtime's logger.
 	Logger *slog.Logger
@@ -104,6 +108,7 @@ func New(jobs Queue, o Options) *Batches {
 	bs.examined = new(surveys)
 	bs.options.DeadTable = schema.DeadName(o.DeadTable)
 	bs.options.Keep = cmp.Or(o.Keep, 7*24*time.Hour)
+	bs.options.Control = cmp.Or(o.Control, control.New(jobs, control.Options{Schema: jobs.Table().Schema}))
 	bs.options.Every = cmp.Or(o.Every, 500*time.Millisecond)
 	switch {
 	case jobs.Table().Batch == "":

@@ -121,7 +121,7 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 		var found []symptom.Finding
 		call, end := database.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
 		err := bs.run(call, bs.db.DB, checkingStalls, func(s *store) error {
-			stalls, now, err := s.stalled(call, "")
+			stalls, now, err := s.stalled(call)
 			for _, stall := range stalls {
 				since := time.Now().Add(stall.Since.Sub(now)) // by this process's clock
 				f := symptom.Finding{Kind: symptom.Batch, Source: bs.Name(), Name: stall.ID, Since: since, Text: stall.Text}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -34,6 +35,8 @@ type Stall struct {
 	// no member is pending.
 	Job   string `json:"job,omitempty"`
 	Queue string `json:"queue,omitempty"`
+	// Child is the id of the stalled batch below this one that the other fields describe, or empty.
+	Child string `json:"child,omitempty"`
 	// Err is the last error of that member, or of finishing the batch. It may be empty.
 	Err string `json:"error,omitempty"`
 	// LeftOpen reports that the batch only waits to be closed, which may be intended.
@@ -44,7 +47,7 @@ type Stall struct {
 // completed for 3 minutes (see [StallAfter]), and for as long one of these has been true:
 //
 //   - A member keeps failing, or waits for a retry.
-//   - A member is due, but its queue is idle or skips it.
+//   - A member is due, but it is paused, or its queue is idle or skips it. The text says what it waits for.
 //   - No member is pending, and the batch has stayed open, or has not finished since it was closed.
 //
 // Members that run, are scheduled, sleep or wait behind a moving backlog do not stall a batch. A stalled
@@ -55,19 +58,22 @@ type Stall struct {
 // the error together with the other batches.
 func (bs *Batches) Stalled(ctx context.Context) (stalls []Stall, err error) {
 	err = bs.runOnPool(ctx, checkingStalls, func(ctx context.Context, s *store) error {
-		stalls, _, err = s.stalled(ctx, "")
+		stalls, _, err = s.stalled(ctx)
 		return err
 	})
 	return stalls, err
 }
 
 // Stalled is like [Batches.Stalled] for one batch. It returns nil if the batch is not stalled or does
-// not exist.
+// not exist. A parent is also stalled if a batch below it is, and then names that in Stall.Child.
 func (b *Batch) Stalled(ctx context.Context) (stall *Stall, err error) {
 	err = b.bs.runOnPool(ctx, b.doing("checking"), func(ctx context.Context, s *store) error {
-		stalls, _, err := s.stalled(ctx, b.id)
+		c := s.newStallCheck()
+		stalls, err := c.find(ctx, "b.id", b.id)
 		if len(stalls) > 0 && stalls[0].ID == b.id {
 			stall = &stalls[0]
+		} else if err == nil {
+			stall, err = c.stalledBelow(ctx, b.id)
 		}
 		return err
 	})
@@ -79,6 +85,11 @@ type stallCheck struct {
 	*store
 	now      time.Time                // by the database's clock
 	activity map[string]queueActivity // by queue
+	reasons  *waiting.Reader          // nil until a member needs it
+}
+
+func (s *store) newStallCheck() *stallCheck {
+	return &stallCheck{store: s, activity: make(map[string]queueActivity)}
 }
 
 // idleBatch is an unfinished batch without a recently completed member.
@@ -97,12 +108,18 @@ func (b *idleBatch) advance(at time.Time) (recent bool) {
 	return b.progress.After(b.cutoff)
 }
 
-// stalled checks one batch, or all if id is empty. It also returns the database's time.
-func (s *store) stalled(ctx context.Context, id string) (stalls []Stall, now time.Time, err error) {
-	c := &stallCheck{store: s, activity: make(map[string]queueActivity)}
-	idle, err := c.idleBatches(ctx, id)
+// stalled checks all batches. It also returns the database's time.
+func (s *store) stalled(ctx context.Context) ([]Stall, time.Time, error) {
+	c := s.newStallCheck()
+	stalls, err := c.find(ctx, "", "")
+	return stalls, c.now, err
+}
+
+// find checks the batches b that have id in a column, or all if column is empty.
+func (c *stallCheck) find(ctx context.Context, column, id string) (stalls []Stall, err error) {
+	idle, err := c.idleBatches(ctx, column, id)
 	if err != nil {
-		return nil, c.now, err
+		return nil, err
 	}
 	for _, b := range idle {
 		stall, failed := c.examine(ctx, b)
@@ -120,18 +137,18 @@ func (s *store) stalled(ctx context.Context, id string) (stalls []Stall, now tim
 			break
 		}
 	}
-	return stalls, c.now, err
+	return stalls, err
 }
 
 // idleBatches returns the oldest idle batches, and sets c.now. It omits those that evidently wait only
 // for scheduled members or for children, so that any number of these cannot hide a stalled one.
-func (c *stallCheck) idleBatches(ctx context.Context, id string) (idle []*idleBatch, err error) {
-	hasActive := exists(c.batches + " AS c WHERE c.parent_id = b.id AND " + in("c.state", Open, Closed, Cancelling))
+func (c *stallCheck) idleBatches(ctx context.Context, column, id string) (idle []*idleBatch, err error) {
+	hasActive := c.hasActiveChild()
 	suspect := fmt.Sprintf("(%s > 1 OR %s <= %s)", c.column(schema.RoleAttempt), c.due(), c.side.Clock())
 	where := fmt.Sprintf("%s AND CASE WHEN %s THEN 1 WHEN %s THEN 1 WHEN %s OR %s THEN 0 ELSE 1 END = 1",
 		in("b.state", Open, Closed, Cancelling), c.hasMany(), exists(c.pendingIf("b.id", suspect, "DESC")), exists(c.pending("b.id")), hasActive)
-	if id != "" {
-		where += " AND b.id = :id"
+	if column != "" {
+		where += " AND " + column + " = :id"
 	}
 	text := fmt.Sprintf("SELECT %s, %s, %s, %s FROM %s AS b WHERE %s ORDER BY b.created_at", rowFields, c.side.Clock(), c.lastCompleted(), hasActive, c.batches, where)
 	err = c.query(ctx, c.db.DB, text, schema.Args{"id": id}, func(rows driver.Rows) (err error) {

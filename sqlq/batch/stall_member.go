@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/ops/display"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -39,22 +40,31 @@ func (c *stallCheck) examineMembers(ctx context.Context, b *idleBatch, refs []me
 
 // whyStuck returns the rest of a sentence about a member that has been stuck since cutoff, or "".
 func (c *stallCheck) whyStuck(ctx context.Context, m *Member, cutoff time.Time) (string, error) {
-	if isFailing(m, cutoff) {
-		return fmt.Sprintf("is failing (attempts: %d). Fix the cause and run the job now, or cancel the job.", m.Attempts), nil
-	}
-	if m.Status != sqlq.JobReady || m.Due.After(cutoff) || m.Published.After(cutoff) {
+	failing := isFailing(m, cutoff)
+	if !failing && (m.Status != sqlq.JobReady || m.Due.After(cutoff) || m.Published.After(cutoff)) {
 		return "", nil
 	}
-	a, err := c.activityOf(ctx, m.Group)
-	switch {
-	case err != nil:
-		return "", err
-	case a.running == nil && (a.completed == nil || a.completed.Processed.Before(cutoff)):
-		return "is due, but that queue runs no jobs. Check that it has a worker and is not paused.", nil
-	case a.skips(m, c.now.Sub(cutoff)):
-		return "is due, but newer jobs run instead. Check for a limit that blocks it, or a transaction that locks its row.", nil
+	if c.reasons == nil {
+		c.reasons = &waiting.Reader{Jobs: c.jobs, Shared: waiting.ReadShared(ctx, c.options.Control)}
 	}
-	return "", nil
+	reasons, err := c.reasons.Read(ctx, &sqlq.Job{Info: m.Info, Status: m.Status})
+	if err != nil {
+		return "", err
+	}
+	waits := "waits for " + waiting.Join(reasons) + "."
+	switch {
+	case failing:
+		return fmt.Sprintf("is failing (attempts: %d), and %s Fix the cause and run the job now, or cancel the job.", m.Attempts, waits), nil
+	case slices.ContainsFunc(reasons, func(r waiting.Reason) bool { return r.Kind == waiting.Pause }):
+		return waits, nil
+	}
+	// A limit or busy workers also delay the members of a backlog that moves, which is no stall.
+	a, err := c.activityOf(ctx, m.Group)
+	isIdle := a.running == nil && (a.completed == nil || a.completed.Processed.Before(cutoff))
+	if err != nil || !isIdle && !a.skips(m, c.now.Sub(cutoff)) {
+		return "", err
+	}
+	return waits, nil
 }
 
 // isFailing reports whether the attempts of a member have failed since before cutoff.

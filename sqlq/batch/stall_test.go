@@ -93,7 +93,7 @@ func TestStalled_JudgesPendingMembers(t *testing.T) {
 		for _, queue := range []string{"draining", "skipping"} {
 			f.update("final_state = 'succeeded', processed_at = %s", 0, sqltest.One[int](t, f.db, "SELECT id FROM jobs WHERE batch_id IS NULL AND queue = '"+queue+"'"))
 		}
-		f.stalls(map[*Batch]string{unserved: `"idle" is due, but that queue runs no jobs`, skipped: "newer jobs run instead"})
+		f.stalls(map[*Batch]string{unserved: `"idle" waits for a worker; pauses, limits and workers are unknown`, skipped: `"skipping" waits for a worker; pauses`})
 	})
 }
 

@@ -38,6 +38,8 @@ type Queue struct {
 	Limits []Limit
 	// Usage lists the 100 busiest limits and keys. It lags by up to a second.
 	Usage []Usage
+
+	otherUsage []Usage // the rest, for Matches
 }
 
 // Usage is the current use of a limit by one key, over all processes.
@@ -415,6 +417,10 @@ func (c *Control) describe(ctx context.Context, ids ...string) ([]Queue, error) 
 			if q.Usage, err = c.usage(ctx, digest(q.Name), newRules(q.Limits)); err != nil {
 				return nil, err
 			}
+			if len(q.Usage) > maxUsage {
+				q.otherUsage = q.Usage[maxUsage:]
+				q.Usage = slices.Clip(q.Usage[:maxUsage])
+			}
 		}
 		all = append(all, q)
 	}
@@ -442,5 +448,5 @@ func (c *Control) usage(ctx context.Context, queueID string, r rules) ([]Usage, 
 	slices.SortFunc(all, func(a, b Usage) int {
 		return cmp.Or(cmp.Compare(b.Running+b.Waiting, a.Running+a.Waiting), cmp.Compare(a.By, b.By), cmp.Compare(a.Key, b.Key))
 	})
-	return all[:min(len(all), maxUsage)], nil
+	return all, nil
 }

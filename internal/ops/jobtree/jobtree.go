@@ -8,10 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -24,8 +24,8 @@ const (
 
 // Tree is the surroundings of a job.
 type Tree struct {
-	Waits  []Wait  `json:"waits,omitempty"`
-	Parent *Parent `json:"parent,omitempty"`
+	Waits  []waiting.Reason `json:"waits,omitempty"`
+	Parent *Parent          `json:"parent,omitempty"`
 	// Undelivered has the signals that were sent for an open wait of the job, but have not reached it.
 	Undelivered []Undelivered `json:"undelivered_signals,omitempty"`
 	// Calls has the latest calls of children, and CallsOmitted counts the earlier ones.
@@ -33,28 +33,6 @@ type Tree struct {
 	CallsOmitted int    `json:"children_omitted,omitempty"`
 	// Unnoticed is set for a dead or cancelled member of a batch that has finished.
 	Unnoticed *Finished `json:"finished_batch,omitempty"`
-}
-
-// Wait is one thing that a job waits for.
-type Wait struct {
-	Kind string `json:"kind"` // of the entry: sleep, await or children
-	Name string `json:"name"`
-	// Signal and Round are set for the kind await.
-	Signal string `json:"signal,omitempty"`
-	Round  string `json:"round,omitempty"`
-	// Until is zero for children, which have no deadline.
-	Until time.Time `json:"until,omitzero"`
-}
-
-// What names the subject of the wait, as the object of "waits for".
-func (w Wait) What() string {
-	switch w.Kind {
-	case steplog.Await:
-		return describeSignal(w.Signal, w.Round)
-	case steplog.Children:
-		return fmt.Sprintf("the child jobs of %q", w.Name)
-	}
-	return fmt.Sprintf("the end of sleep %q", w.Name)
 }
 
 // Parent is the job that has started a child.
@@ -92,22 +70,35 @@ func (c Call) Progress() string {
 type Reader struct {
 	Jobs    sqlq.Browser   // any queue of the table
 	Batches *batch.Batches // nil if they are not available; a tree then has no parent, and lists no children
+	Shared  waiting.Shared
 }
 
-// Read returns the tree of a job. With an error, the tree has the parts that could be read. A job without waits and
-// without a batch costs no statement.
+// Read returns the tree of a job. With an error, the tree has the parts that could be read. A job without steps, a
+// batch and a FIFO key costs no statement.
 func (r Reader) Read(ctx context.Context, job *sqlq.Job) (t Tree, err error) {
 	log, _ := steplog.Parse(job.Steps) // the job's record reports unreadable steps
-	if sqlq.JobWaiting.Includes(job.Status) {
-		for _, e := range log.Waiting(steplog.Run{Attempt: job.Attempts + 1, Snoozes: job.Snoozes}) {
-			w := Wait{Kind: e.Kind, Name: e.Name, Until: e.Until}
-			if e.Kind == steplog.Await {
-				w.Signal, w.Round, _ = strings.Cut(e.Name, "/")
-			}
-			t.Waits = append(t.Waits, w)
-		}
+	t.Waits, err = r.Reasons().Read(ctx, job)
+	return t, cmp.Or(err, r.readSignals(ctx, job.ID, log, &t), r.readCalls(ctx, log, &t), r.readBatch(ctx, job, &t))
+}
+
+// Reasons returns a reader for what the table's jobs wait for.
+func (r Reader) Reasons() *waiting.Reader {
+	reasons := &waiting.Reader{Jobs: r.Jobs, Shared: r.Shared}
+	if r.Batches != nil {
+		reasons.Pending = r.pending
 	}
-	return t, cmp.Or(r.readSignals(ctx, job.ID, log, &t), r.readCalls(ctx, log, &t), r.readBatch(ctx, job, &t))
+	return reasons
+}
+
+func (r Reader) pending(ctx context.Context, id string) (jobs []sqlq.Job, err error) {
+	members, _, err := r.Batches.Batch(id).Members(ctx, batch.MemberQuery{State: batch.MemberPending, Limit: maxChildren})
+	if errors.Is(err, batch.ErrNotFound) {
+		return nil, nil
+	}
+	for _, m := range members {
+		jobs = append(jobs, sqlq.Job{Info: m.Info, Status: m.Status})
+	}
+	return jobs, err
 }
 
 // StepStatus describes an entry of a job's steps. Unlike Entry.Status, it does not say that an ended job waits.

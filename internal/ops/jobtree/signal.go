@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -26,13 +27,6 @@ func IsSignalQueue(group string) bool { return strings.HasPrefix(group, workflow
 // IsSignalEntry reports whether the value of an entry is that of a signal.
 func IsSignalEntry(e steplog.Entry) bool { return e.Kind == steplog.Await || e.Kind == steplog.Signal }
 
-func describeSignal(name, round string) string {
-	if round == "" {
-		return fmt.Sprintf("signal %q", name)
-	}
-	return fmt.Sprintf("signal %q, round %q", name, round)
-}
-
 // Undelivered is the job that carries a signal.
 type Undelivered struct {
 	Signal string        `json:"signal"`
@@ -46,9 +40,9 @@ type Undelivered struct {
 // Text describes the signal and its state, without the cause.
 func (u Undelivered) Text() string {
 	if u.State == sqlq.JobDead {
-		return describeSignal(u.Signal, u.Round) + " was rejected"
+		return waiting.DescribeSignal(u.Signal, u.Round) + " was rejected"
 	}
-	return describeSignal(u.Signal, u.Round) + " was sent, and is not delivered yet"
+	return waiting.DescribeSignal(u.Signal, u.Round) + " was sent, and is not delivered yet"
 }
 
 func (r Reader) readSignals(ctx context.Context, job string, log steplog.Log, t *Tree) error {
@@ -89,7 +83,7 @@ var ErrHasSignal = errors.New("the job has been sent this signal before, and kee
 type Signal struct{ Name, Round, Value string }
 
 // String describes the signal without its value.
-func (s Signal) String() string { return describeSignal(s.Name, s.Round) }
+func (s Signal) String() string { return waiting.DescribeSignal(s.Name, s.Round) }
 
 func (s Signal) to(job string) workflow.Signal {
 	return workflow.Signal{Name: s.Name, Round: s.Round, Job: job, Value: []byte(s.Value)}
