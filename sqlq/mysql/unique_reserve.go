@@ -13,14 +13,13 @@ import (
 // This file locks the holds of a call in the order of their keys.
 //
 // That order alone would not prevent deadlocks, because InnoDB also locks the gaps next to a row, and another
-// transaction may have to insert there. So every gap that would be locked out of order is first enclosed by rows of
-// the transaction's own. These dividers are expired holds with keys that no message has. There are three such gaps:
+// transaction may have to insert there. So a gap that would be locked out of order is first enclosed by rows of
+// the transaction's own. These dividers are expired holds with keys that no message has. There are two such gaps:
 //
 //   - An INSERT that waits for a key locks the gap before it. Before the first hold of a queue, that is where the
 //     other transaction is about to insert its messages.
 //   - If the key is then taken, MySQL at REPEATABLE READ locks the gap where the row's id would have been. For a
 //     new id, that is the end of the table, where everyone inserts.
-//   - Changing the id of a hold inserts its key again, which locks the gap after the key, and the next key.
 
 // ReserveSteps implements schema.HolderFinder. An existing hold is inserted with its own id. The INSERT then
 // meets the primary key, which locks that row alone. The other holds get ids between those of two dividers.
@@ -42,22 +41,19 @@ func (d dialect) ReserveSteps(l *schema.Layout, hold *schema.Insertion, holds []
 		return insert("", holds...)
 	}
 
-	lower := r.divider(holds[0].Group, "")
+	lower := r.divider(holds[0].Group)
 	var rows []schema.Reservation
 	for i := range holds {
 		h := &holds[i]
 		if h.Group != lower.Group && h.Group != holds[i-1].Group {
-			rows = append(rows, r.divider(h.Group, ""))
+			rows = append(rows, r.divider(h.Group))
 		}
 		if !h.Exists {
 			r.assign(h)
 		}
 		rows = append(rows, *h)
-		if after := h.Key + r.key(0); h.ChangesID && l.Misfit(schema.RoleUnique, after) == nil {
-			rows = append(rows, r.divider(h.Group, h.Key))
-		}
 	}
-	upper := r.divider(lower.Group, "")
+	upper := r.divider(lower.Group)
 	if !id.AutoIncrement {
 		return insert("", append([]schema.Reservation{lower, upper}, rows...)...)
 	}
@@ -95,9 +91,9 @@ func (r *idRange) assign(row *schema.Reservation) {
 
 func (r *idRange) key(n int) string { return fmt.Sprintf("%s%04x", r.prefix, n) }
 
-// divider returns a divider whose key sorts right after key. After the empty key, it is the first of its group.
-func (r *idRange) divider(group, key string) schema.Reservation {
-	row := schema.Reservation{Group: group, Key: key + r.key(r.used)}
+// divider returns a divider whose key is the first of its group.
+func (r *idRange) divider(group string) schema.Reservation {
+	row := schema.Reservation{Group: group, Key: r.key(r.used)}
 	r.assign(&row)
 	return row
 }

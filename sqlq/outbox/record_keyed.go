@@ -19,7 +19,7 @@ import (
 func newKeyRow(a *pendingInsert) *insert.Row {
 	key := a.args["unique"].(string)
 	if a.For > 0 {
-		return &insert.Row{Group: schema.HoldGroup(stateWaiting), Key: key, Kind: insert.Timed, HoldID: a.args["hold_id"], Period: a.For, NoLookup: true}
+		return &insert.Row{Group: schema.HoldGroup(stateWaiting), Key: key, Kind: insert.Timed, HoldID: a.args["hold_id"], NoLookup: true}
 	}
 	return &insert.Row{Group: stateWaiting, Key: key}
 }
@@ -41,7 +41,7 @@ func (b *Box) planKeys(ctx context.Context, ex driver.Execer, inTx bool, t *tabl
 	}
 	p, err := database.PlanKeys(ctx, database.KeyTable{
 		Operation: b.operation(ctx, "outbox record"), Layout: t.side, Ex: ex, InTx: inTx, Rules: t.keyRules, Pinned: t.keyed.Pinned,
-		Hold: func() *schema.Insertion { return schema.HoldRowOwnedByID(t.side) },
+		Hold: func() *schema.Insertion { return schema.HoldRow(t.side) },
 	}, keys)
 	for _, a := range all {
 		if a.key == nil {

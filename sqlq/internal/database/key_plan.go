@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/insert"
@@ -115,32 +114,20 @@ func storedKeys(rows []*insert.Row) []schema.StoredKey {
 	return keys
 }
 
-// reserveMargin is how long a call may wait for locks, as far as Reserve prepares for holds that expire meanwhile.
-const reserveMargin = time.Minute
-
 // Reserve implements [insert.Table].
 func (t *KeyTable) Reserve(rows []*insert.Row) (bool, error) {
-	hold := t.Hold()
-	changesID := hold.Owner == t.Layout.Q(schema.RoleID)
 	holders := make([]schema.Holder, len(rows))
 	if t.Rules.KeyIndex != "" {
-		form := schema.HolderForm{Condition: "TRUE"}
-		if changesID {
-			form.Condition = t.Layout.HoldOutlasts(reserveMargin)
-		}
 		var err error
-		if holders, err = t.read(rows, form); err != nil {
+		if holders, err = t.read(rows, schema.HolderForm{Condition: "TRUE"}); err != nil {
 			return false, err
 		}
 	}
-	// A hold that the lookup has found is locked by its id, unless that id may change. The change also needs
-	// the lock of the key's index entry, which another transaction could take while it waits for the row.
 	holds := make([]schema.Reservation, len(rows))
 	for i, h := range holders {
-		holds[i] = schema.Reservation{StoredKey: rows[i].StoredKey, ID: cmp.Or(h.ID, rows[i].HoldID), Exists: h.ID != nil}
-		holds[i].ChangesID = changesID && h.ID == nil && (!h.Free || rows[i].Period < reserveMargin)
+		holds[i] = schema.Reservation{StoredKey: rows[i].StoredKey, ID: cmp.Or(h.ID, h.Other, rows[i].HoldID), Exists: cmp.Or(h.ID, h.Other) != nil}
 	}
-	err := t.DB.Within(t.ctx, t.Ex, t.Layout.ReserveSteps(t.Rules, hold, holds), schema.Fragile, true)
+	err := t.DB.Within(t.ctx, t.Ex, t.Layout.ReserveSteps(t.Rules, t.Hold(), holds), schema.Fragile, true)
 	switch {
 	case err == nil:
 		for i, h := range holds {

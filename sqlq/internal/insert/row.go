@@ -13,7 +13,6 @@ package insert
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -61,14 +60,13 @@ func (s Shape) Form(rules schema.SetRules, l *schema.Layout, withID, probes bool
 	return schema.SetForm{Keyed: true, Strict: s.Way == Free && !skips, Probe: probes, Guard: rules.Guard, KeyIndex: rules.KeyIndex}
 }
 
-// Row is a message with a unique key. The caller sets StoredKey, Kind and the next four fields.
+// Row is a message with a unique key. The caller sets StoredKey, Kind and the next three fields.
 type Row struct {
 	schema.StoredKey // of a Timed key, that of its hold
 	Shape
-	HoldID   any           // the id for a new hold, or nil if the database generates it
-	Period   time.Duration // of a hold whose id links it to its message
-	NoLookup bool          // the row's holder is not looked up
-	Ordered  bool          // a later message has the same Message.Key, and must not overtake this one
+	HoldID   any  // the id for a new hold, or nil if the database generates it
+	NoLookup bool // the row's holder is not looked up
+	Ordered  bool // a later message has the same Message.Key, and must not overtake this one
 
 	Holder   any  // the holder's id, for Duplicate, Lock and Renew
 	Repeated bool // a later row has the same key

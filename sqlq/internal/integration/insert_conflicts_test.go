@@ -90,8 +90,11 @@ func TestPublishIn_TimedKeysInAnyOrderDoNotDeadlock(t *testing.T) {
 				round{level, "jobs", 60, 60, true, false}, round{level, "jobs", 12, 12, true, true})
 			for _, old := range []bool{false, true} { // the keys of the calls overlap partly
 				rounds = append(rounds, round{level, "jobs", 60, 30, old, false}, round{level, "jobs", 9, 4, old, false},
-					round{level, "jobs", 18, 9, old, true}, round{level, "text_ids", 18, 9, old, false},
-					round{level, "no_sets", 18, 9, old, false}, round{level, "no_sets", 18, 9, old, true})
+					round{level, "text_ids", 18, 9, old, false}, round{level, "no_sets", 18, 9, old, false})
+				// An outbox changes the id of an expired hold, for which InnoDB locks the gap after its key.
+				if !old || b.Dialect.Name() == sqltest.Postgres {
+					rounds = append(rounds, round{level, "jobs", 18, 9, old, true}, round{level, "no_sets", 18, 9, old, true})
+				}
 			}
 		}
 		for n, r := range rounds {

@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"fmt"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -24,12 +23,6 @@ func timedMessages(period time.Duration, keys ...string) (msgs []settle.Message)
 		msgs = append(msgs, settle.Message{Unique: settle.Unique{Key: key, For: period, Tell: true}})
 	}
 	return msgs
-}
-
-// awaitInsert returns once an INSERT is running in the test's database on InnoDB, usually because it waits.
-func awaitInsert(t *testing.T, b bulkDatabase) {
-	sqltest.Eventually(t, b.Database, 1, `SELECT COUNT(*) FROM information_schema.PROCESSLIST
-		WHERE DB = DATABASE() AND INFO LIKE 'INSERT%' AND STATE = 'update' AND TIME >= 1`)
 }
 
 // A call meets a key that is newer than its snapshot. MySQL would lock the end of the table for that, and a
@@ -82,35 +75,6 @@ func TestPublishIn_NewerTimedKeyBlocksNoOtherInsert(t *testing.T) {
 					require.NoError(t, tx.Commit())
 				})
 			}
-		}
-	}, sqltest.MySQL, sqltest.MariaDB)
-}
-
-// The first call has locked the expired hold a and the new hold b. It takes over a while the second waits for b.
-func TestRecord_TakesOverAHoldWhileAnotherCallWaitsForTheNext(t *testing.T) {
-	eachBulkKind(t, func(t *testing.T, b bulkDatabase) {
-		box := newOutbox(t, b)
-		for n, level := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead} {
-			expired, shared, last := fmt.Sprint(n, "a"), fmt.Sprint(n, "b"), fmt.Sprint(n, "c")
-			require.NoError(t, box.Publisher().Publish(t.Context(), timedMessages(time.Microsecond, expired)...))
-			first, firstEx := b.begin(t, level)
-			second, secondEx := b.begin(t, level)
-			done := make(chan error, 1)
-			startSecond := sync.OnceFunc(func() {
-				go func() { done <- box.Record(t.Context(), secondEx, timedMessages(time.Hour, last, shared)...) }()
-				awaitInsert(t, b)
-			})
-			require.NoError(t, box.Record(t.Context(), inspecting{firstEx, func(sql string) error {
-				if strings.Contains(sql, "@settle_word") { // the holds are locked, and the messages follow
-					startSecond()
-				}
-				return nil
-			}}, timedMessages(time.Hour, shared, expired)...))
-			require.NoError(t, first.Commit())
-			errs := settle.PublishErrors(<-done, 2)
-			require.NoError(t, errs[0])
-			require.ErrorIs(t, errs[1], settle.ErrDuplicate)
-			require.NoError(t, second.Commit())
 		}
 	}, sqltest.MySQL, sqltest.MariaDB)
 }

@@ -26,10 +26,9 @@ type HolderFinder interface {
 // Reservation is a hold to lock or to create.
 type Reservation struct {
 	StoredKey
-	ID        any  // nil if the database generates it
-	Exists    bool // the hold is locked by that id, which a lookup has found; only with a KeyIndex
-	ChangesID bool // a message may take over the hold, and give it that id; see [HoldRowOwnedByID]
-	Offset    any  // the parameter :offset, for the dialect's own use
+	ID     any  // nil if the database generates it
+	Exists bool // the hold is locked by that id, which a lookup has found; only with a KeyIndex
+	Offset any  // the parameter :offset, for the dialect's own use
 }
 
 // ReservedByKey is the parameter :absent of a timed key whose hold the transaction has reserved, and not by its id.
@@ -62,11 +61,6 @@ func ReservationRows(names []string, holds []Reservation) SetRows {
 // HoldLasts returns the condition that a hold t has not expired.
 func (l *Layout) HoldLasts() string {
 	return fmt.Sprintf("t.%s > %s", l.Q(RoleRetryAfter), l.d.Now(l.Column(RoleRetryAfter)))
-}
-
-// HoldOutlasts returns the condition that a hold t lasts for longer than d.
-func (l *Layout) HoldOutlasts(d time.Duration) string {
-	return fmt.Sprintf("t.%s > %s", l.Q(RoleRetryAfter), l.d.Later(l.Column(RoleRetryAfter), fmt.Sprint(d.Microseconds())))
 }
 
 // RenewForm returns the form that gives expired holds the period and the owner of hold. It fails if a hold

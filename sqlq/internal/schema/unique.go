@@ -113,15 +113,6 @@ func HoldRow(l *Layout) *Insertion {
 	return row
 }
 
-// HoldRowOwnedByID is like [HoldRow], but a message that takes over an expired hold gives it the id :hold_id.
-func HoldRowOwnedByID(l *Layout) *Insertion {
-	hold := HoldRow(l)
-	if !l.Column(RoleID).Default {
-		hold.Owner = l.Q(RoleID)
-	}
-	return hold
-}
-
 // HoldGroup returns the group whose rows hold the timed keys (Unique.For) of a group's messages.
 func HoldGroup(group string) string { return group + "/unique" }
 
@@ -135,7 +126,11 @@ func HoldGroup(group string) string { return group + "/unique" }
 // The later message would otherwise find the key free, and be stored in place of the earlier one.
 func (l *Layout) Once(row *Insertion, timed bool) []string {
 	if timed {
-		return l.d.Once(l, row, HoldRowOwnedByID(l))
+		hold := HoldRow(l)
+		if !l.Column(RoleID).Default {
+			hold.Owner = l.Q(RoleID)
+		}
+		return l.d.Once(l, row, hold)
 	}
 	return l.d.Once(l, row.WithKey(l), nil)
 }
