@@ -73,8 +73,11 @@ func (s *shell) jobsSignal(ctx context.Context, cmd *cli.Command) error {
 
 // sendSignal asks for confirmation, and sends a signal unless this is a dry run.
 func (s *shell) sendSignal(ctx context.Context, r jobtree.Reader, job *sqlq.Job, signal jobtree.Signal) error {
-	if !signal.IsAwaitedBy(job) {
-		s.note("warning: job %s has not begun to wait for %v; check the name and the round with settle jobs show", job.ID, signal)
+	switch awaited := jobtree.Awaited(job); {
+	case len(awaited) == 0:
+		s.note("warning: job %s has not begun to wait for any signal; check the name and the round", job.ID)
+	case !slices.Contains(awaited, jobtree.Signal{Name: signal.Name, Round: signal.Round}):
+		s.note("warning: job %s has not begun to wait for %v; it waits for %v", job.ID, signal, awaited[0])
 	}
 	if s.dryRun {
 		return nil

@@ -53,7 +53,7 @@ func testWorkflow(t *testing.T, url string) {
 
 	document := job.Define[[]string]("document").Returns[string]()
 	embed := job.Define[string]("embed").Returns[string]()
-	reviewed := job.DefineSignal[string]("reviewed")
+	reviewed := job.DefineSignal[struct{ Note string }]("reviewed")
 	var fixed atomic.Bool
 	a := app.New(engineDB{db}, app.Config{Logger: slog.New(slog.DiscardHandler)})
 	docs := a.Queue("docs", 2)
@@ -69,7 +69,7 @@ func testWorkflow(t *testing.T, url string) {
 			return "", err
 		}
 		review, _, err := reviewed.For("2").Await(ctx, 72*time.Hour)
-		return review, err
+		return review.Note, err
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -118,11 +118,13 @@ func testWorkflow(t *testing.T, url string) {
 		assert.Equal(t, exitUsage, signal(flags...).code, flags)
 	}
 	assert.Equal(t, exitNotFound, run("jobs", "signal", "-yes", "-value", "1", "docs", "999", "reviewed").code)
-	assert.Contains(t, signal("-dry-run", "-value", "1").errs, "has not begun to wait")
+	assert.Contains(t, signal("-dry-run", "-value", "1").errs, `it waits for signal "reviewed", round "2"`)
 	assert.Contains(t, signal("-dry-run", "-round", "2", "-value", `"dry"`).out, "would be sent")
 	assert.Zero(t, signal("-yes", "-round", "2", "-value", "7").code)
 	await(`undelivered .*was rejected .*cannot decode`, "jobs", "show", "docs", id)
-	assert.Contains(t, signal("-yes", "-json", "-round", "2", "-value", `"fine"`).out, `"sent":true`)
+	assert.Zero(t, signal("-yes", "-round", "2", "-value", `{"Noet":"fine"}`).code)
+	await(`undelivered .*was rejected .*unknown field "Noet"`, "jobs", "show", "docs", id)
+	assert.Contains(t, signal("-yes", "-json", "-round", "2", "-value", `{"Note":"fine"}`).out, `"sent":true`)
 	assert.Contains(t, signal("-yes", "-round", "2", "-value", `"second"`).out, "nothing was sent")
 	assert.Regexp(t, `reviewed/2 .* received at .*"fine"`, await(`result\n"fine"`, "jobs", "show", "docs", id))
 	assert.Equal(t, exitPartial, signal("-yes", "-value", `"late"`).code)

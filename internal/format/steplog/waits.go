@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -40,6 +41,12 @@ func SignalName(signal, round string) string {
 		return signal
 	}
 	return signal + "/" + round
+}
+
+// SplitSignalName is the inverse of [SignalName].
+func SplitSignalName(name string) (signal, round string) {
+	signal, round, _ = strings.Cut(name, "/")
+	return signal, round
 }
 
 // ErrTooLate rejects a signal that its job can no longer receive.

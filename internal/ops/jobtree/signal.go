@@ -48,7 +48,7 @@ func (u Undelivered) Text() string {
 func (r Reader) readSignals(ctx context.Context, job string, log steplog.Log, t *Tree) error {
 	var names []string
 	for _, e := range log.Entries {
-		if name, _, _ := strings.Cut(e.Name, "/"); isOpenAwait(e) && len(names) < maxSignals && !slices.Contains(names, name) {
+		if name, _ := steplog.SplitSignalName(e.Name); isOpenAwait(e) && len(names) < maxSignals && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
@@ -86,7 +86,7 @@ type Signal struct{ Name, Round, Value string }
 func (s Signal) String() string { return waiting.DescribeSignal(s.Name, s.Round) }
 
 func (s Signal) to(job string) workflow.Signal {
-	return workflow.Signal{Name: s.Name, Round: s.Round, Job: job, Value: []byte(s.Value)}
+	return workflow.Signal{Name: s.Name, Round: s.Round, Job: job, Value: []byte(s.Value), Strict: true}
 }
 
 // Check returns an error if the name, the round or the value is invalid.
@@ -103,15 +103,19 @@ func (s Signal) Check() error {
 	return nil
 }
 
-// IsAwaitedBy reports whether the job has begun to wait for the signal. Otherwise the signal is early, or misspelled.
-func (s Signal) IsAwaitedBy(job *sqlq.Job) bool {
+// Awaited returns the signals that a job waits for, without values. Any other signal is early, or misspelled.
+func Awaited(job *sqlq.Job) (all []Signal) {
 	log, _ := steplog.Parse(job.Steps) // Accepts reports unreadable steps
-	e, found := log.Find(s.to(job.ID).Entry())
-	return found && e.Kind == steplog.Await
+	for _, e := range log.Entries {
+		if name, round := steplog.SplitSignalName(e.Name); isOpenAwait(e) {
+			all = append(all, Signal{Name: name, Round: round})
+		}
+	}
+	return all
 }
 
-// Accepts returns nil if a job would receive a valid signal, and changes nothing. Its error is [ErrHasSignal], a permanent
-// error that says why the job cannot receive the signal, or that of the database.
+// Accepts returns nil if a job would receive a valid signal, and changes nothing. Its error is [ErrHasSignal], a
+// permanent error that says why the job cannot receive the signal, or that of the database.
 func (r Reader) Accepts(ctx context.Context, job *sqlq.Job, s Signal) error {
 	if _, ok := r.Jobs.(workflow.Table); !ok || !hasSignals(r.Jobs.Table()) {
 		return fmt.Errorf("%w: signals need a table with the columns of sqlq.Jobs; apply its migrations", errors.ErrUnsupported)

@@ -147,7 +147,7 @@ func delays(job *sqlq.Job, f Facts) (all []Reason) {
 		r := Reason{Kind: Kind(e.Kind), What: fmt.Sprintf("the end of sleep %q", e.Name), Plain: "a step", Name: e.Name, Until: e.Until}
 		switch r.Kind {
 		case Signal:
-			r.Signal, r.Round, _ = strings.Cut(e.Name, "/")
+			r.Signal, r.Round = steplog.SplitSignalName(e.Name)
 			r.What = DescribeSignal(r.Signal, r.Round)
 		case Children:
 			r.What = fmt.Sprintf("the child jobs of %q", e.Name)
