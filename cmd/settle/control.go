@@ -284,9 +284,17 @@ func (s *shell) tableHas(ctx context.Context, name string) bool {
 
 // pause is `settle pause`.
 func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
+	key, err := keyPauseOf(cmd)
+	if err != nil {
+		return err
+	}
 	duration, until, err := pauseEndOf(cmd)
 	if err != nil {
 		return err
+	}
+	if key.Key != "" {
+		key.Until = until
+		return s.pauseKey(ctx, key, duration)
 	}
 	return s.withQueues(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		if duration > 0 {
@@ -314,7 +322,13 @@ func pauseEndOf(cmd *cli.Command) (duration time.Duration, until time.Time, err 
 }
 
 // resume is `settle resume`.
-func (s *shell) resume(ctx context.Context, _ *cli.Command) error {
+func (s *shell) resume(ctx context.Context, cmd *cli.Command) error {
+	switch key, err := keyPauseOf(cmd); {
+	case err != nil:
+		return err
+	case key.Key != "":
+		return s.resumeKey(ctx, key)
+	}
 	return s.withQueues(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		done := "resumed"
 		if !q.Paused {

@@ -20,32 +20,20 @@ func keyFlags(verb string, more ...cli.Flag) []cli.Flag {
 	}, more...)
 }
 
-// queueOrKey returns an action that calls ofKey if -by or -key is set, and otherwise ofQueue.
-func queueOrKey(ofQueue cli.ActionFunc, ofKey func(context.Context, *cli.Command, control.KeyPause) error) cli.ActionFunc {
-	return func(ctx context.Context, cmd *cli.Command) error {
-		l, err := limitOf(cmd)
-		switch {
-		case err != nil:
-			return err
-		case l.By == control.ByQueue:
-			return ofQueue(ctx, cmd)
-		case l.Key == "":
-			return usageErrorf("-by needs -key, as in -by header:tenant -key acme; omit both for the whole queue")
-		}
-		return ofKey(ctx, cmd, control.KeyPause{By: l.By, Key: l.Key})
+// keyPauseOf returns the value that -by and -key select. Its Key is empty if they select the whole queue.
+func keyPauseOf(cmd *cli.Command) (control.KeyPause, error) {
+	l, err := limitOf(cmd)
+	if err == nil && l.By != control.ByQueue && l.Key == "" {
+		err = usageErrorf("-by needs -key, as in -by header:tenant -key acme; omit both for the whole queue")
 	}
+	return control.KeyPause{By: l.By, Key: l.Key}, err
 }
 
-// pauseKey is `settle pause` with -key.
-func (s *shell) pauseKey(ctx context.Context, cmd *cli.Command, p control.KeyPause) error {
-	duration, until, err := pauseEndOf(cmd)
-	if err == nil {
-		err = s.confirmOuterSpaces(p.Key, "pause")
-	}
-	if err != nil {
+// pauseKey is `settle pause` with -key. A positive duration replaces p.Until.
+func (s *shell) pauseKey(ctx context.Context, p control.KeyPause, duration time.Duration) error {
+	if err := s.confirmOuterSpaces(p.Key, "pause"); err != nil {
 		return err
 	}
-	p.Until = until
 	return s.withQueues(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		if duration > 0 {
 			p.Until = time.Now().Add(duration)
@@ -56,7 +44,7 @@ func (s *shell) pauseKey(ctx context.Context, cmd *cli.Command, p control.KeyPau
 }
 
 // resumeKey is `settle resume` with -key.
-func (s *shell) resumeKey(ctx context.Context, _ *cli.Command, p control.KeyPause) error {
+func (s *shell) resumeKey(ctx context.Context, p control.KeyPause) error {
 	return s.withQueues(ctx, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		others := withoutPause(q.KeyPauses, p)
 		done := "resumed " + p.Scope()
