@@ -277,6 +277,7 @@ var doctored = []struct {
 	{"the record matches the runs", "cancelled", Model{}, "put 1; cancel 1; cancelled 1; recorded 1 result= state=%s", "cancelled", "succeeded"},
 	{"the record matches the runs", "missing attempt", Model{}, "put 1; run 1 p=2 o=retry; run 1 a=2; recorded 1 attempts=%s", "2", "1"},
 	{"the record matches the runs", "crash", Model{}, "put 1; start 1 p=2; kill p=2; down p=2; run 1; recorded 1 attempts=2 unended=%s", "1", "0"},
+	{"the record matches the runs", "stalled run", Model{}, "put 1; run 1 p=2 lease-lost; run 1 a=2; recorded 1 attempts=2 unended=%s", "1", "2"},
 	{"the record matches the runs", "missing end", Model{}, "put 1; run 1; recorded 1 unended=%s", "0", "1"},
 	{"the record matches the runs", "lost lease", Model{}, "put 1; start 1 p=2; run 1; end 1 p=2 err=lost; recorded 1 attempts=2 result=%s", "1/1", "2/1"},
 	{"a stored step does not run again", "retry", Model{}, "put 1; start 1; step 1; %s; end 1 o=retry; start 1 a=2; step 1; end 1", "info", "stored 1"},

@@ -30,10 +30,13 @@ func (h *History) recordProblem(m *message, record *Record) string {
 	if !explained[record.State] || h.first(m, Cancelled) != never && record.State != "cancelled" || h.expired(m) != never && record.State != "expired" {
 		return "has the wrong final state"
 	}
-	interrupted := 0
+	interrupted, fenced := 0, 0 // a run that has lost its lease cannot store its end either
 	for _, r := range m.runs {
 		if r.returned == never {
 			interrupted++
+		}
+		if h.fenced(r) {
+			fenced++
 		}
 		name := h.runName(r)
 		acked := h.verdict(r) == Ack
@@ -49,7 +52,7 @@ func (h *History) recordProblem(m *message, record *Record) string {
 		return "lacks an attempt"
 	case record.Unended < interrupted && record.State != "cancelled":
 		return "has an end for an attempt that crashed"
-	case record.Unended > 0 && !h.disturbed(m.published, never):
+	case record.Unended > fenced && !h.disturbed(m.published, never):
 		return "has an attempt without an end, although nothing crashed"
 	}
 	return ""
