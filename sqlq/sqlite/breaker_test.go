@@ -36,17 +36,21 @@ func TestABreakerTriesAnotherMessage(t *testing.T) {
 				require.NoError(t, q.Publish(t.Context(), settle.Message{Key: "one", Body: []byte(body)}))
 			}
 			handled := make(chan string, 100)
+			var sub *settle.Subscription
 			stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 				failed := false
-				rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+				sub = rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 					handled <- string(d.Body)
 					if failed {
 						return settle.Ack()
 					}
 					failed = true
 					return settle.Retry(nil)
-				}, settle.Options{MaxAttempts: 20, DeadLetter: "main.dead", Breaker: settle.Breaker{After: 1, Pause: 50 * time.Millisecond}})
+				}, settle.Options{MaxAttempts: 20, DeadLetter: "main.dead", Breaker: settle.Breaker{After: 1, Pause: time.Hour}})
 			})
+			// On a slow machine, the failed message would be due again by the time that a short pause has ended.
+			require.Eventually(t, func() bool { return sub.Status().State == settle.StatePaused }, sqltest.Deadline, time.Millisecond)
+			sub.Resume()
 			var got []string
 			for range c.want {
 				select {
