@@ -19,7 +19,8 @@ import (
 const (
 	fleetReplicas = 10
 	// defaultConnLimit is PostgreSQL's default max_connections without the superuser's reserve.
-	defaultConnLimit = 97
+	defaultConnLimit  = 97
+	defaultMySQLLimit = 151
 	// fleetStart is the first period of a run. It contains the start of all replicas.
 	fleetStart    = 5 * time.Second
 	scrapeEvery   = 15 * time.Second
@@ -55,14 +56,17 @@ func fleetLoads() []fleetLoad {
 		}
 	}
 	pg := postgresDatabase
-	start := service("start", "The first 10 s, at 50 jobs/s", pg, 50, settleLibrary, defaultsLibrary, riverLibrary)
+	start := service("start", "The first 10 s, at 50 jobs/s", pg, 50, settleLibrary, riverLibrary)
 
-	limited := service("limit", "The same, with a limit of 97 connections", pg, 50, settleLibrary, defaultsLibrary, riverLibrary)
+	limited := service("limit", "The same, with a limit of 97 connections", pg, 50, settleLibrary, riverLibrary)
 	limited.connLimit = defaultConnLimit
 
 	locked := service("lock", "The same, through a table lock of 2 s and three more replicas", pg, 50,
-		settleLibrary, defaultsLibrary, riverLibrary, river16Library)
+		settleLibrary, riverLibrary, river16Library)
 	locked.connLimit = defaultConnLimit
+
+	lockedMySQL := service("lock-mysql", "The same on MySQL, with a limit of 151 connections", mysqlDatabase, 50, settleLibrary)
+	lockedMySQL.connLimit = defaultMySQLLimit
 
 	compute := service("compute", "One queue, 15 jobs/s that need 200 ms of a replica's single core", pg, 15,
 		settleLibrary, pollingLibrary, riverLibrary)
@@ -83,6 +87,7 @@ func fleetLoads() []fleetLoad {
 		{ordinaryLoad: start, then: 5 * time.Second, figures: []string{figurePeak}},
 		{ordinaryLoad: limited, then: 5 * time.Second, figures: failures},
 		{ordinaryLoad: locked, then: 5 * time.Second, lock: true, figures: failures},
+		{ordinaryLoad: lockedMySQL, then: 5 * time.Second, lock: true, figures: failures},
 		{ordinaryLoad: compute, then: 15 * time.Second, figures: []string{figureEndP50, figureEndP99}},
 		cost(false, service("cpu-postgres", "PostgreSQL, 20 jobs/s", pg, 20, settleLibrary, riverLibrary)),
 		cost(true, service("large-postgres", history, pg, 20, settleLibrary)),
@@ -154,7 +159,11 @@ func (l fleetLoad) run(ctx context.Context, library string, scale int) (measured
 	dsn := os.Getenv(t.variable)
 	if l.connLimit > 0 {
 		var drop func() error
-		if dsn, drop, err = limitedRole(ctx, db, dsn, l.connLimit); err != nil {
+		limited := limitedUser
+		if l.database.name == postgresDatabase.name {
+			limited = limitedRole
+		}
+		if dsn, drop, err = limited(ctx, db, dsn, l.connLimit); err != nil {
 			return nil, err
 		}
 		defer func() { err = errors.Join(err, drop()) }()
@@ -208,7 +217,7 @@ func (l fleetLoad) play(ctx context.Context, f *fleet, t *queueTable, server ser
 	}
 	if l.lock {
 		add := func() error { return f.add(ctx, replicas[:addedReplicas]) }
-		if err := whileLocked(ctx, t.sql, tableOf(library), add); err != nil {
+		if err := t.whileLocked(ctx, tableOf(library), add); err != nil {
 			return r, err
 		}
 	}

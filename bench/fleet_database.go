@@ -11,6 +11,7 @@ import (
 	"os"
 	"time"
 
+	mysqldriver "github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -141,20 +142,48 @@ func limitedRole(ctx context.Context, db *sql.DB, dsn string, limit int) (limite
 	return u.String(), drop, err
 }
 
-// tooManyConnections reports whether PostgreSQL rejected a connection because of a limit.
+// limitedUser is limitedRole for MySQL.
+func limitedUser(ctx context.Context, db *sql.DB, dsn string, limit int) (limited string, drop func() error, err error) {
+	config, err := mysqldriver.ParseDSN(dsn)
+	if err != nil {
+		return "", nil, err
+	}
+	config.User, config.Passwd = "bench_"+rand.Text(), rand.Text()
+	drop = func() error {
+		_, err := db.ExecContext(context.WithoutCancel(ctx), "DROP USER "+config.User)
+		return err
+	}
+	_, err = db.ExecContext(ctx, fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s' WITH MAX_USER_CONNECTIONS %d", config.User, config.Passwd, limit))
+	if err == nil {
+		_, err = db.ExecContext(ctx, fmt.Sprintf("GRANT ALL ON `%s`.* TO %s", config.DBName, config.User))
+	}
+	return config.FormatDSN(), drop, err
+}
+
+// tooManyConnections reports whether the server rejected a connection because of an account's limit.
 func tooManyConnections(err error) bool {
+	if rejected, ok := errors.AsType[*mysqldriver.MySQLError](err); ok {
+		return rejected.Number == 1226
+	}
 	rejected, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && rejected.Code == "53300"
 }
 
 // whileLocked locks a table for lockFor, as a migration might, and calls during meanwhile.
-func whileLocked(ctx context.Context, db *sql.DB, table string, during func() error) error {
-	tx, err := db.BeginTx(ctx, nil)
+func (t *queueTable) whileLocked(ctx context.Context, table string, during func() error) (err error) {
+	lock, unlock := "LOCK TABLES "+table+" WRITE", "UNLOCK TABLES"
+	if t.name == postgresDatabase.name {
+		lock, unlock = "BEGIN; LOCK TABLE "+table, "COMMIT"
+	}
+	conn, err := t.sql.Conn(ctx)
 	if err != nil {
 		return err
 	}
-	defer tx.Rollback()
-	if _, err := tx.ExecContext(ctx, "LOCK TABLE "+table); err != nil {
+	defer func() {
+		_, unlockErr := conn.ExecContext(context.WithoutCancel(ctx), unlock)
+		err = errors.Join(err, unlockErr, conn.Close())
+	}()
+	if _, err := conn.ExecContext(ctx, lock); err != nil {
 		return err
 	}
 	end := time.Now().Add(lockFor)
@@ -162,5 +191,5 @@ func whileLocked(ctx context.Context, db *sql.DB, table string, during func() er
 		return err
 	}
 	wait(ctx, time.Until(end))
-	return tx.Commit()
+	return nil
 }

@@ -21,26 +21,14 @@ import (
 
 // This file is the service of docs/production.md, without its HTTP servers. Change them together.
 
-const (
-	// guideMaxConns is the pool size in docs/production.md.
-	guideMaxConns = 3
-
-	// insertUser is the application's own write in the transaction that enqueues a job.
-	insertUser = "INSERT INTO bench_users (email) VALUES ('ann@example.com')"
-)
+// insertUser is the application's own write in the transaction that enqueues a job.
+const insertUser = "INSERT INTO bench_users (email) VALUES ('ann@example.com')"
 
 // signUp inserts a user and enqueues a job in one transaction.
 type signUp[Q app.Queue] func(ctx context.Context, queue Q, args timedArgs) error
 
-func (r replica) maxConns() int {
-	if r.library == defaultsLibrary {
-		return 0
-	}
-	return guideMaxConns
-}
-
 func postgresService(ctx context.Context, r replica, dsn string) (*jobClient, error) {
-	db, err := postgres.Open(dsn, postgres.Options{Notify: r.library != pollingLibrary, MaxConns: r.maxConns()})
+	db, err := postgres.Open(dsn, postgres.Options{Notify: r.library != pollingLibrary})
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +44,7 @@ func postgresService(ctx context.Context, r replica, dsn string) (*jobClient, er
 }
 
 func mysqlService(ctx context.Context, r replica, dsn string) (*jobClient, error) {
-	db, err := mysql.Open(dsn, mysql.Options{MaxConns: r.maxConns()})
+	db, err := mysql.Open(dsn, mysql.Options{})
 	if err != nil {
 		return nil, err
 	}

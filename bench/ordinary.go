@@ -28,11 +28,10 @@ const (
 
 // The libraries that run an ordinary load.
 const (
-	settleLibrary   = "settle"
-	pollingLibrary  = "settle without Notify"
-	defaultsLibrary = "settle with default pools"
-	riverLibrary    = "River"
-	river16Library  = "River with pools of 16"
+	settleLibrary  = "settle"
+	pollingLibrary = "settle without Notify"
+	riverLibrary   = "River"
+	river16Library = "River with pools of 16"
 )
 
 func isRiver(library string) bool { return library == riverLibrary || library == river16Library }

@@ -185,6 +185,9 @@ func (k *checker) checkPoolSettings(ctx context.Context) error {
 
 // checkConnectionLimit warns if this process alone can exceed the lowest connection limit.
 func (k *checker) checkConnectionLimit(p *pool) {
+	if p.share != nil { // the pools stay within it
+		return
+	}
 	demand := connlimit.Pools{Setting: "MaxConns", Count: 2, Size: p.db.Stats().MaxOpenConnections}
 	if p.wrapped {
 		demand.Setting = "SetMaxOpenConns"

@@ -24,6 +24,7 @@ type connector struct {
 	killer *killer  // cancels statements; if nil, cancellation closes the connection
 
 	failover *failover
+	share    *poolShare // may be nil
 }
 
 func newConnector(config *mysqldriver.Config, killer *killer, f *failover, setUp ...string) (*connector, error) {
@@ -54,10 +55,21 @@ type dialResultKey struct{}
 func (c *connector) Driver() driver.Driver { return c.inner.Driver() }
 
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
+	l, err := c.share.connect(ctx, c.open)
+	switch {
+	case err != nil:
+		return nil, err
+	case c.killer != nil && l.socket != nil:
+		return &cancelConn{l, c.killer}, nil
+	}
+	return l, nil
+}
+
+func (c *connector) open(ctx context.Context) (*driverConn, error) {
 	var dialed dialResult
 	conn, err := c.inner.Connect(context.WithValue(ctx, dialResultKey{}, &dialed))
 	if err != nil {
-		if isConnectionLimit(err) {
+		if c.share == nil && isConnectionLimit(err) {
 			c.failover.shrink()
 		}
 		return nil, &connectError{err}
@@ -80,9 +92,6 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	}
 	if err != nil {
 		return nil, &connectError{errors.Join(fmt.Errorf("setting up the session: %w", err), conn.Close())}
-	}
-	if c.killer != nil && l.socket != nil {
-		return &cancelConn{l, c.killer}, nil
 	}
 	return l, nil
 }
@@ -111,6 +120,7 @@ type driverConn struct {
 
 	failover *failover
 	readOnly atomic.Bool
+	closed   func() // may be nil
 }
 
 // sessionInfo describes the server's session of a connection. It is read once per connection.
@@ -124,6 +134,9 @@ type sessionInfo struct {
 // closed anyway.
 func (l *driverConn) Close() error {
 	_ = l.nativeConn.Close()
+	if l.closed != nil {
+		l.closed()
+	}
 	return nil
 }
 

@@ -121,7 +121,7 @@ func takeIdle(p *sql.DB, n int) (idle []*sql.Conn) {
 	return idle
 }
 
-// shrink closes half of each pool's idle connections. At the server's connection limit, they would
+// shrink closes half of each fixed pool's idle connections. At the server's connection limit, they would
 // keep the other pool from opening any. The rest remain for acks and lease renewals.
 func (f *failover) shrink() {
 	if !f.mu.TryLock() { // takeIdle itself may be connecting

@@ -93,6 +93,7 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -107,6 +108,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/connlimit"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
@@ -114,8 +116,11 @@ import (
 // Options configures a [DB]. Zero values select the defaults.
 type Options struct {
 	// MaxConns is the size of each of the two pools that [Open] creates: one for consumers and
-	// publishers, and one for [DB.SQL] and [HandleTx]. The default is 16. It must be zero for
-	// [Wrap].
+	// publishers, and one for [DB.SQL] and [HandleTx]. It must be zero for [Wrap].
+	//
+	// By default, a pool has up to 16 connections. It also takes at most a quarter of its own and the
+	// server's free connections, so that replicas share the server. It keeps at least two, and one more
+	// for each worker that holds a connection.
 	MaxConns int
 	// Poll is the interval at which an idle consumer checks for messages. The default is 500 ms.
 	// Messages published through the same DB, and delayed messages that become due, are seen
@@ -158,6 +163,10 @@ type DB struct {
 
 	failover   failover
 	overridden []string // warnings about DSN settings that Open replaced
+
+	// These are nil if the pools have an explicit size.
+	server *connlimit.Server
+	shares map[*sql.DB]*poolShare
 }
 
 // Open returns a DB for a DSN of the form user:password@tcp(host:3306)/database. It does not
@@ -188,6 +197,10 @@ func Open(dsn string, o Options) (*DB, error) {
 		config.MaxAllowedPacket = 0 // use the server's limit, above which it closes the connection
 	}
 	d := &DB{overridden: overridden}
+	if o.MaxConns == 0 {
+		d.server = connlimit.NewServer(d.recount, o.Logger)
+		d.shares = make(map[*sql.DB]*poolShare)
+	}
 	zone := ""
 	if config.Params["time_zone"] == "" {
 		zone = ", time_zone = '+00:00'"
@@ -204,10 +217,10 @@ func Open(dsn string, o Options) (*DB, error) {
 	}
 	const session = "SET SESSION autocommit = 1"
 	const strict = ", NAMES utf8mb4, innodb_lock_wait_timeout = 1, sql_safe_updates = 0, sql_select_limit = DEFAULT, sql_big_selects = 1, sql_mode = CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_TRANS_TABLES')"
-	if d.pool, err = d.open(config, o, &d.killer, session+zone); err != nil {
+	if d.pool, err = d.open(config, o, &d.tx, &d.killer, session+zone); err != nil {
 		return nil, err
 	}
-	claims, err := d.open(own, o, nil, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED", session+zone+strict)
+	claims, err := d.open(own, o, &d.db, nil, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED", session+zone+strict)
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
@@ -218,15 +231,19 @@ func Open(dsn string, o Options) (*DB, error) {
 	return d, nil
 }
 
-// open creates one pool. If k is not nil, it cancels statements whose context ends.
-func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...string) (*sql.DB, error) {
+// open creates the pool of owner. If k is not nil, it cancels statements whose context ends.
+func (d *DB) open(config *mysqldriver.Config, o Options, owner *engine.Database, k *killer, setUp ...string) (*sql.DB, error) {
 	c, err := newConnector(config, k, &d.failover, setUp...)
 	if err != nil {
 		return nil, &settle.ConfigError{Source: "mysql", Setting: "dsn", Reason: "the driver rejects the DSN", Fix: "correct that setting", Err: err}
 	}
 	p := sql.OpenDB(c)
-	p.SetMaxOpenConns(o.MaxConns)
-	p.SetMaxIdleConns(o.MaxConns)
+	p.SetMaxOpenConns(cmp.Or(o.MaxConns, defaultMaxConns))
+	p.SetMaxIdleConns(cmp.Or(o.MaxConns, defaultMaxConns))
+	if d.server != nil {
+		c.share = newPoolShare(d.server, p, owner, owner == &d.tx)
+		d.shares[p] = c.share
+	}
 	p.SetConnMaxLifetime(connLifetime)
 	p.SetConnMaxIdleTime(connIdleTime)
 	d.owned = append(d.owned, p)
@@ -274,9 +291,6 @@ func (o Options) check() (Options, error) {
 			return o, &settle.ConfigError{Source: "mysql", Setting: s.name, Reason: fmt.Sprintf("%d is negative", s.value), Fix: "use zero for the default, or a positive value"}
 		}
 	}
-	if o.MaxConns == 0 {
-		o.MaxConns = defaultMaxConns
-	}
 	if o.Poll == 0 {
 		o.Poll = defaultPoll
 	}
@@ -307,7 +321,8 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, databaseName string) {
 		p.wrapped = !multi
 		p.binds = isWrapped(reflect.ValueOf(p.db))
 		p.overridden = d.overridden
-		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
+		p.share = d.shares[p.db]
+		at.Room = &engine.Room{Most: func() int { return p.share.most(p.db) }}
 		at.Shared = func(context.Context) (*database.Shared, error) { return d.shared, nil }
 	}
 }
@@ -333,6 +348,7 @@ func (d *DB) HandlerRoom() *engine.Room { return d.tx.Room }
 
 // Close stops background work and closes the pools that [Open] created.
 func (d *DB) Close() error {
+	d.server.Close()
 	d.failover.close()
 	d.killer.running.Wait()
 	var errs []error

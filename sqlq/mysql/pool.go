@@ -31,6 +31,7 @@ type pool struct {
 	binds       bool // another package wraps the driver; see [sender]
 	forHandlers bool // its transactions are passed to handlers
 	line        *admission.Line
+	share       *poolShare // may be nil
 	killer      *killer
 	sessions    sessionCache // of a wrapped pool's connections
 

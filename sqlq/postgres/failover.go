@@ -46,8 +46,16 @@ func (f *failover) hook(config *pgconn.Config) {
 	next := config.OnPgError
 	config.OnPgError = func(c *pgconn.PgConn, err *pgconn.PgError) bool {
 		f.observe(err)
+		return next(c, err)
+	}
+}
+
+// onRejection calls do whenever a limit of the server rejects a connection that is opened with config.
+func onRejection(config *pgconn.Config, do func()) {
+	next := config.OnPgError
+	config.OnPgError = func(c *pgconn.PgConn, err *pgconn.PgError) bool {
 		if sqlState(err) == codeTooManyConns && isFatal(err) {
-			f.shrink()
+			do()
 		}
 		return next(c, err)
 	}
@@ -85,7 +93,7 @@ func (f *failover) reset() {
 	}
 }
 
-// shrink closes half of each pool's idle connections. At the server's connection limit, they would
+// shrink closes half of each fixed pool's idle connections. At the server's connection limit, they would
 // keep the other pool from opening any. The rest remain for acks and lease renewals.
 func (f *failover) shrink() {
 	f.mu.Lock()

@@ -101,8 +101,11 @@ import (
 // Options configures a [DB]. Zero values select the defaults.
 type Options struct {
 	// MaxConns is the size of each of the two pools that [Open] creates: one for consumers and
-	// publishers, and [DB.Pool]. The default is pool_max_conns of the DSN, or else the larger of 16
-	// and the number of CPUs. It must be zero for [Wrap].
+	// publishers, and [DB.Pool]. The default is pool_max_conns of the DSN. It must be zero for [Wrap].
+	//
+	// Without either, a pool has up to 16 connections, or one per CPU if that is more. It also takes
+	// at most a quarter of its own and the server's free connections, so that replicas share the
+	// server. It keeps at least two, and one more for each worker that holds a connection.
 	MaxConns int
 	// Poll is the interval at which an idle consumer checks for messages. The queues of one table
 	// share a poll. Messages published through the same DB, and delayed messages that become due,
@@ -159,6 +162,10 @@ type DB struct {
 	failover *failover
 	watchdog *watchdog // nil after Wrap
 	overflow *overflow // nil after Open
+
+	// These are nil if the pools have an explicit size.
+	server *connlimit.Server
+	share  *connlimit.Share // of pool
 }
 
 // Open returns a DB for a URL or a keyword/value DSN, as accepted by pgxpool.ParseConfig. It does
@@ -184,11 +191,12 @@ func Open(dsn string, o Options) (*DB, error) {
 	})
 	d.failover.hook(&config.ConnConfig.Config)
 	given, err := pgx.ParseConfig(dsn) // unlike pgxpool, keeps pool_max_conns in RuntimeParams
-	switch {
-	case o.MaxConns > 0:
-		config.MaxConns = int32(o.MaxConns)
-	case err == nil && given.RuntimeParams["pool_max_conns"] == "":
+	hasDefaultSize := o.MaxConns == 0 && err == nil && given.RuntimeParams["pool_max_conns"] == ""
+	if hasDefaultSize {
 		config.MaxConns = max(defaultMaxConns, config.MaxConns)
+	} else {
+		config.MaxConns = cmp.Or(int32(o.MaxConns), config.MaxConns)
+		onRejection(&config.ConnConfig.Config, d.failover.shrink)
 	}
 	if err == nil && given.ConnectTimeout == 0 && !strings.Contains(dsn, "connect_timeout") {
 		config.ConnConfig.ConnectTimeout = defaultConnectTimeout
@@ -207,11 +215,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	config.ConnConfig.BuildContextWatcherHandler = watchContexts(false)
 	config.ConnConfig.OnNotice = noteUnreplicated
 	config.AfterConnect = setConformingStrings
-	appPool, err := pgxpool.NewWithConfig(context.Background(), config.Copy())
-	if err != nil {
-		d.watchdog.close()
-		return nil, fmt.Errorf("postgres: %w", err)
-	}
+	appConfig := config.Copy()
 	config.ConnConfig.BuildContextWatcherHandler = watchContexts(true)
 	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {
 		return errors.Join(setConformingStrings(ctx, c), tuneSession(ctx, c))
@@ -219,17 +223,21 @@ func Open(dsn string, o Options) (*DB, error) {
 	config.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
 		return p.IdleDuration > time.Second && !driver.Repeated(ctx) // one second is pgxpool's default
 	}
-	pool, err := pgxpool.NewWithConfig(context.Background(), config)
-	if err != nil {
-		appPool.Close()
+	if hasDefaultSize {
+		defer d.shareServer(config, appConfig, o.Logger)()
+	}
+	if d.appPool, err = pgxpool.NewWithConfig(context.Background(), appConfig); err != nil {
 		d.watchdog.close()
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
-	d.pool = pool
-	d.appPool = appPool
-	d.failover.watch(pool, appPool)
+	if d.pool, err = pgxpool.NewWithConfig(context.Background(), config); err != nil {
+		d.appPool.Close()
+		d.watchdog.close()
+		return nil, fmt.Errorf("postgres: %w", err)
+	}
+	d.failover.watch(d.pool, d.appPool)
 	d.setUp(o)
-	d.room = roomOf(appPool)
+	d.room = roomOf(d.appPool)
 	return d, nil
 }
 
@@ -283,8 +291,12 @@ var durable = []driver.Step{{SQL: "SELECT set_config('synchronous_commit', 'on',
 
 func (d *DB) setUp(o Options) {
 	d.shared = &database.Shared{}
-	size := int(d.pool.Config().MaxConns)
-	d.line = admission.New(func() int { return size }, d.overflow.size())
+	most := int(d.pool.Config().MaxConns)
+	size := func() int { return most }
+	if d.share != nil {
+		size = d.share.Size
+	}
+	d.line = admission.New(size, d.overflow.size())
 	d.db = engine.Database{
 		Dialect: dialect{}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
 		SessionsVary: o.IsolateCallers || hasSessionHook(d.pool.Config()), Logger: o.Logger,
@@ -301,8 +313,11 @@ func (d *DB) setUp(o Options) {
 	}
 }
 
-// demand returns the connections that the DB can open.
+// demand returns the connections that the DB can open whatever the server's limit.
 func (d *DB) demand(o Options) connlimit.Pools {
+	if d.server != nil {
+		return connlimit.Pools{}
+	}
 	all := connlimit.Pools{Setting: "MaxConns", Count: 2, Size: int(d.pool.Config().MaxConns)}
 	if d.appPool == d.pool {
 		all.Count = 1
@@ -345,6 +360,7 @@ func (d *DB) Close() error {
 	if d.notifier != nil {
 		d.notifier.close()
 	}
+	d.server.Close()
 	d.failover.close()
 	d.overflow.close()
 	if d.appPool != d.pool {

@@ -2,9 +2,7 @@ package replicas
 
 import (
 	"context"
-	"os"
-	"regexp"
-	"strconv"
+	"database/sql"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -104,7 +102,7 @@ func TestStart_TenReplicasFitTheDefaultLimit(t *testing.T) {
 	services.Extended(t)
 	s := newService(t, sqltest.Postgres, defaultLimit)
 	replicas := s.newReplicas(10)
-	tr := s.newTraffic(1) // on a slow machine, the requests themselves must not fill the pools
+	tr := s.newTraffic(50)
 	s.start(replicas, nil)
 	s.awaitReady(replicas)
 	for _, r := range replicas {
@@ -114,36 +112,32 @@ func TestStart_TenReplicasFitTheDefaultLimit(t *testing.T) {
 	tr.finish()
 }
 
-// guideMaxConns returns the pool size of the service in the production guide.
-func guideMaxConns(t *testing.T) int {
-	guide, err := os.ReadFile("../../../docs/production.md")
-	require.NoError(t, err)
-	setting := regexp.MustCompile(`postgres\.Options\{.*MaxConns: (\d+)`).FindSubmatch(guide)
-	if setting == nil {
-		return 0
-	}
-	size, err := strconv.Atoi(string(setting[1]))
-	require.NoError(t, err)
-	return size
+func TestDefaultPools_FitATableLockDuringADeploy(t *testing.T) {
+	services.Extended(t)
+	t.Run(sqltest.Postgres, func(t *testing.T) {
+		testTableLock(t, newService(t, sqltest.Postgres, defaultLimit), "pgx", "BEGIN; LOCK TABLE shop_jobs", "COMMIT")
+	})
+	t.Run(sqltest.MySQL, func(t *testing.T) {
+		testTableLock(t, newService(t, sqltest.MySQL, defaultMySQLLimit), "mysql", "LOCK TABLES shop_jobs WRITE", "UNLOCK TABLES")
+	})
 }
 
-func TestGuide_PoolsFitATableLockDuringADeploy(t *testing.T) {
-	services.Extended(t)
-	s := newService(t, sqltest.Postgres, defaultLimit)
-	s.maxConns = guideMaxConns(t)
+func testTableLock(t *testing.T, s *service, driver, lock, unlock string) {
 	replicas := s.newReplicas(13)
 	tr := s.newTraffic(50)
 	s.start(replicas[:10], tr.serve)
 	s.awaitReady(replicas[:10])
 
-	lock, err := s.connectAsOwner().Begin(t.Context())
+	owner, err := sql.Open(driver, s.ownerDSN)
 	require.NoError(t, err)
-	defer lock.Rollback(context.Background())
-	_, err = lock.Exec(t.Context(), "LOCK TABLE shop_jobs")
+	defer owner.Close()
+	owner.SetMaxOpenConns(1)
+	_, err = owner.ExecContext(t.Context(), lock)
 	require.NoError(t, err)
 	s.start(replicas[10:], tr.serve)
 	tr.awaitRequests(100) // 2 s
-	require.NoError(t, lock.Commit(t.Context()))
+	_, err = owner.ExecContext(t.Context(), unlock)
+	require.NoError(t, err)
 
 	s.awaitReady(replicas)
 	tr.finish()

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	mysqldriver "github.com/go-sql-driver/mysql"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -36,8 +37,9 @@ import (
 const (
 	roundTrip = 2500 * time.Microsecond
 	// defaultLimit is PostgreSQL's default max_connections, less those that it reserves for superusers.
-	defaultLimit = 97
-	patience     = 3 * time.Minute
+	defaultLimit      = 97
+	defaultMySQLLimit = 151
+	patience          = 3 * time.Minute
 )
 
 var (
@@ -54,17 +56,18 @@ type service struct {
 	ownerDSN string       // does not pass the proxy
 	dsn      string       // of the replicas
 	line     *faults.Line // nil on the fake clock
-	maxConns int
 	handled  atomic.Int64
 }
 
-// newDirectService creates a database. On PostgreSQL, the replicas' account may open limit connections.
+// newDirectService creates a database. The replicas' account may open limit connections, or any number if that is -1.
 // The replicas have neither a proxy nor a listener, whose reads would stop a fake clock.
 func newDirectService(t *testing.T, kind string, limit int) *service {
 	s := &service{t: t, kind: kind, ownerDSN: sqltest.NewDatabase(t, kind)}
 	s.dsn = s.ownerDSN
 	if kind == sqltest.Postgres {
 		s.dsn = s.limitedAccount(limit)
+	} else if limit >= 0 {
+		s.dsn = s.limitedMySQLAccount(limit)
 	}
 	return s
 }
@@ -112,6 +115,23 @@ func (s *service) limitedAccount(limit int) string {
 	return dsn.String()
 }
 
+func (s *service) limitedMySQLAccount(limit int) string {
+	config, err := mysqldriver.ParseDSN(s.ownerDSN)
+	require.NoError(s.t, err)
+	config.User, config.Passwd = strings.ToLower(rand.Text()), "settle"
+	owner, err := sql.Open("mysql", s.ownerDSN)
+	require.NoError(s.t, err)
+	s.t.Cleanup(func() { assert.NoError(s.t, owner.Close()) })
+	exec := func(text string, args ...any) {
+		_, err := owner.Exec(fmt.Sprintf(text, args...))
+		require.NoError(s.t, err)
+	}
+	exec("CREATE USER '%s' IDENTIFIED BY 'settle' WITH MAX_USER_CONNECTIONS %d", config.User, limit)
+	s.t.Cleanup(func() { exec("DROP USER '%s'", config.User) })
+	exec("GRANT ALL ON %s.* TO '%s'", config.DBName, config.User)
+	return config.FormatDSN()
+}
+
 func (s *service) connectAsOwner() *pgx.Conn {
 	owner, err := pgx.Connect(s.t.Context(), s.ownerDSN)
 	require.NoError(s.t, err)
@@ -142,7 +162,7 @@ func (s *service) newReplicas(n int) []*replica {
 }
 
 func (s *service) newPostgresReplica() *replica {
-	db, err := postgres.Open(s.dsn, postgres.Options{Notify: s.line != nil, MaxConns: s.maxConns, Logger: silent})
+	db, err := postgres.Open(s.dsn, postgres.Options{Notify: s.line != nil, Logger: silent})
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { assert.NoError(s.t, db.Close()) })
 	r, queues := newReplica(s, db)
@@ -156,7 +176,7 @@ func (s *service) newPostgresReplica() *replica {
 }
 
 func (s *service) newMySQLReplica() *replica {
-	db, err := mysql.Open(s.dsn, mysql.Options{MaxConns: s.maxConns, Logger: silent})
+	db, err := mysql.Open(s.dsn, mysql.Options{Logger: silent})
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { assert.NoError(s.t, db.Close()) })
 	r, queues := newReplica(s, db)

@@ -49,6 +49,15 @@ func New(size func() int, overflow int) *Line {
 	return &Line{poolSize: size, policy: policy{overflow: overflow}, tables: make(map[string]*table)}
 }
 
+// Resized admits the waiting calls for which a larger pool has slots.
+func (l *Line) Resized() {
+	size := l.poolSize()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.size = size
+	l.dispatch(time.Now())
+}
+
 // mark is the context value of a call.
 type mark struct {
 	Call

@@ -1,4 +1,5 @@
-// Package connlimit compares the connection pools of a process with a database's connection limit.
+// Package connlimit keeps the connection pools of a process within a database's connection limit. It sizes the
+// default pools, and warns of explicit sizes that exceed the limit.
 package connlimit
 
 import "fmt"

@@ -62,6 +62,13 @@ func (r *Room) Reserve(source, setting, what, fix string, n int) (release func()
 	}), nil
 }
 
+// Needed returns the size below which a pool could not serve the deliveries that have reserved connections.
+func Needed(r *Room) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.taken + spare
+}
+
 // overflower is a pool that runs the calls of admission.Lease on an additional connection if it is
 // exhausted.
 type overflower interface{ Overflows() bool }
