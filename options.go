@@ -20,9 +20,9 @@ type Options struct {
 	// at most ten minutes of messages, but enough for all workers.
 	//
 	// Messages held in memory for a RetryAfter count too, once they exceed the source's MaxHeld. A
-	// queue table claims rows for its idle workers. If the prefetch leaves room, it also claims up to
-	// one more per worker for short handlers; see sqlq.Table.ClaimAhead. Pulsar's client buffers further
-	// messages; see its ReceiverQueue.
+	// queue table claims rows for its idle workers, and further rows for short handlers. Only an explicit
+	// Prefetch limits those; see sqlq.Table.ClaimAhead. Pulsar's client buffers further messages; see its
+	// ReceiverQueue.
 	Prefetch int
 	// MaxAttempts is the attempt limit. If this attempt fails, the message is dead-lettered. A
 	// message that arrives with a higher attempt number is dead-lettered without reaching the

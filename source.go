@@ -122,7 +122,7 @@ type Consumer interface {
 type Registration struct {
 	Workers         int           // concurrent handlers; at least 1
 	Prefetch        int           // maximum deliveries in flight; at least 1
-	DefaultPrefetch bool          // Prefetch is the default, so the source may lower it
+	DefaultPrefetch bool          // Prefetch is the default, so the source may adjust it
 	MaxAttempts     int           // the highest attempt limit of any message; 0 if some have none
 	JobAttempts     int           // the highest job.MaxAttempts of the handler's router at the start; 0 means none
 	DeadLetter      string        // the dead-letter queue; empty means none

@@ -150,21 +150,22 @@ type Table struct {
 	// A worker then takes its next row without waiting for the database, which raises the throughput
 	// of short handlers.
 	//
-	// With the default of 0 and [settle.Options].MaxCrashes, a consumer claims up to one row per worker
-	// ahead while short handlers have a backlog, and releases those rows if the handlers become slow.
-	// That excludes SQLite, FIFO, HandleTx and batches, and a Prefetch of Workers turns it off. A
-	// positive value always applies, and its rows wait however long the handlers take.
+	// With the default of 0 and [settle.Options].MaxCrashes, a consumer with a backlog of short jobs claims
+	// those that it will start in the next 10 to 20 ms, and at least one per worker. It releases them if the
+	// handlers become slow. That excludes SQLite, FIFO, HandleTx and batches, and a Prefetch of Workers turns
+	// it off. A positive value applies to every backlog, and its rows wait however long the handlers take.
 	//
 	// Waiting rows are leased: other processes cannot take them, rows of a higher priority cannot
 	// overtake them, and without MaxCrashes a crash costs each one an attempt. A graceful shutdown
 	// releases them.
 	//
-	// ClaimAhead requires [Lease] and excludes HandleTx. [settle.Options].Prefetch must leave room for
-	// it; the default leaves room for one batch per worker.
+	// ClaimAhead requires [Lease] and excludes HandleTx. An explicit [settle.Options].Prefetch must leave
+	// room for it.
 	//
-	// Start with a value of Options.Workers. Only first attempts wait, so crashes cost a waiting row
-	// at most one attempt. A later attempt, or a row whose attempt limit is 1, is claimed only for an
-	// idle worker, and the process claims nothing ahead while it runs. A waiting row counts as running.
+	// Start with a value of Options.Workers. A row whose attempt limit is 1, or whose last run was
+	// interrupted, is claimed only for an idle worker. Without MaxCrashes, so is every later attempt, and
+	// the process claims nothing ahead while it runs. Crashes thus cost a waiting row at most one attempt.
+	// A waiting row counts as running.
 	ClaimAhead int
 	// FairBy makes tenants take turns while the queue has a backlog, so that one tenant's jobs do not delay
 	// the others. It names the field that identifies a tenant: "key", "type", or "header:" and a header's

@@ -11,33 +11,26 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
-// This file claims ahead in a table without ClaimAhead. Its rule is that a row waits in the process only
-// if a worker is about to need it. A round is the time in which each worker takes one row. While a backlog
-// moves in short rounds, the rows of the next round are claimed early. If one of them is not taken in time,
-// they all go back to the table.
+// This file claims rows before a worker is idle, so that workers do not wait for the database and each commit serves
+// many jobs. claim_prefetch_size.go decides how many rows may wait, and for how long. If one of them is not taken in
+// time, they all go back to the table.
 
 const (
-	sampleRounds = 4 // consecutive rounds from which their length is estimated
-	// A round is short if it takes less than shortRoundClaims claims, and less than maxShortRound.
-	shortRoundClaims = 10
-	maxShortRound    = 250 * time.Millisecond
-	// A row may wait for patienceRounds rounds, or for minPatience if that is longer.
-	patienceRounds = 3
-	minPatience    = 50 * time.Millisecond
 	// lateCall is how long Receive and Stop wait for a background call, whose connection may be silent.
 	lateCall = time.Second
 
 	maxPrefetchRows = 512 // per claim, as in a Receive
 )
 
-// errNeedsWorker is the error of a claim ahead that was rolled back because of one of its rows.
+// errNeedsWorker is the error of a claim ahead that was rolled back because of its rows.
 var errNeedsWorker = errors.New("the next row can be claimed only for an idle worker")
 
 // needsWorker reports whether the row must not be claimed ahead. A crash would dead-letter it unstarted if
-// its attempt limit is 1. An interrupted row may crash the process, which would interrupt the waiting rows.
+// its attempt limit is 1. An interrupted row may crash the process, which would interrupt the waiting rows. Without
+// MaxCrashes, any later attempt may have been interrupted, and a crash costs each waiting row an attempt.
 func (r *row) needsWorker() bool {
 	limit, known := r.attemptLimit()
-	return limit == 1 || !known || r.Crashes > 0
+	return limit == 1 || !known || r.Crashes > 0 || r.Attempt > 1 && r.sess.reg.MaxCrashes == 0
 }
 
 // prefetcher claims rows in the background, and keeps them until Receive asks for them. The runtime never
@@ -47,36 +40,26 @@ func (r *row) needsWorker() bool {
 type prefetcher struct {
 	s       *consumer
 	claims  *claims
-	size    int    // the most rows that may wait
 	changed signal // given when a background call ends
 
-	mu       sync.Mutex // guards the fields below
+	mu       sync.Mutex // guards the fields below, and row.holdsBack
 	rows     []*row     // waiting, in the order of their claims
 	wanted   int        // rows that running Receive calls have asked for
 	claiming int        // rows that running claims may return
 	calls    int        // running claims and releases
-	sample   claimSample
-	patience time.Duration // how long a row may wait; 0 while nothing is claimed ahead
+	suspects int        // running rows that may crash the process; counted only without MaxCrashes
+	prefetchSize
 }
 
-// claimSample sums up consecutive claims of a backlog.
-type claimSample struct {
-	began        time.Time
-	rows, claims int
-	claimTime    time.Duration
-}
-
-// newPrefetcher returns nil if rows must not wait, or would gain nothing. Without MaxCrashes, a crash would
-// spend their attempts. MaxCrashes also implies a lease, the built-in claim and no lanes.
+// newPrefetcher returns nil if no row may wait.
 func newPrefetcher(s *consumer) *prefetcher {
-	r := &s.reg
-	size := min(r.Workers, r.Prefetch-r.Workers)
-	if size <= 0 || r.MaxCrashes == 0 || r.Batch > 1 || s.layout.ClaimAhead > 0 || s.layout.FIFO || s.transactional || s.queue.DB.OneWriter {
+	size := newPrefetchSize(s)
+	if size.most <= 0 {
 		return nil
 	}
 	ahead := *s.claims
 	ahead.ahead = true
-	return &prefetcher{s: s, claims: &ahead, size: size}
+	return &prefetcher{s: s, claims: &ahead, prefetchSize: size}
 }
 
 // observe decides after each claim of the session whether to claim ahead.
@@ -86,34 +69,45 @@ func (p *prefetcher) observe(rows []*row, asked int, took time.Duration) {
 	}
 	backlog := len(rows) >= asked || len(rows) > 0 && p.claims.fair.TakesTurns()
 	steady := backlog && !p.claims.picker.Excluding() && !slices.ContainsFunc(rows, (*row).needsWorker)
-	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	sample := &p.sample
 	switch {
 	case !steady:
 		p.reset()
-	case sample.began.IsZero():
-		sample.began = now
+	case p.isFixed:
+		p.patience = never
+		p.refill()
 	default:
-		sample.rows += len(rows)
-		sample.claims++
-		sample.claimTime += took
-	}
-	if workers := p.s.reg.Workers; sample.rows >= sampleRounds*workers {
-		round := now.Sub(sample.began) / time.Duration(sample.rows) * time.Duration(workers)
-		p.patience = 0
-		if round < min(shortRoundClaims*sample.claimTime/time.Duration(sample.claims), maxShortRound) {
-			p.patience = max(patienceRounds*round, minPatience)
-		}
-		*sample = claimSample{began: now}
+		p.measure(rows, took, time.Now())
 	}
 }
 
-// reset stops claiming ahead until a new sample allows it. The caller holds mu.
-func (p *prefetcher) reset() {
-	p.patience = 0
-	p.sample = claimSample{}
+// delivering notes the rows that Receive returns. While a later attempt runs, nothing is claimed ahead, so that
+// repeated crashes of one job do not spend the attempts of ever more rows.
+func (p *prefetcher) delivering(rows []*row) {
+	if p == nil || p.s.reg.MaxCrashes > 0 {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range rows {
+		if r.holdsBack = r.Attempt > 1; r.holdsBack {
+			p.suspects++
+		}
+	}
+}
+
+// handled notes that the handler of a delivery has returned.
+func (p *prefetcher) handled(d *settle.Delivery) {
+	if p == nil || p.s.reg.MaxCrashes > 0 {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if r, ok := d.Native.(*row); ok && r.sess == p.s.core && r.holdsBack {
+		r.holdsBack = false
+		p.suspects--
+	}
 }
 
 // hasRows reports whether rows are waiting, or may be about to.
@@ -144,7 +138,8 @@ func (p *prefetcher) take(ctx context.Context, most int) ([]*row, error) {
 	}
 	n := min(most, len(p.rows))
 	rows := slices.Clone(p.rows[:n])
-	p.rows = slices.Delete(p.rows, 0, n)
+	clear(p.rows[:n])
+	p.rows = p.rows[n:]
 	for _, r := range rows {
 		r.prefetched.Store(false)
 	}
@@ -167,8 +162,8 @@ func (p *prefetcher) await(ctx context.Context, ready func() bool) {
 // refill starts a claim once half of the rows are missing, because each claim pays for a commit. The caller
 // holds mu.
 func (p *prefetcher) refill() {
-	n := min(p.size+p.wanted-len(p.rows)-p.claiming, p.s.reg.Workers, maxPrefetchRows)
-	if patience := p.patience; patience > 0 && 2*n >= min(p.size, maxPrefetchRows) && p.calls < p.s.traits.Receivers {
+	n := min(p.size+p.wanted-len(p.rows)-p.claiming, max(p.size, p.round), maxPrefetchRows)
+	if patience := p.patience; patience > 0 && p.suspects == 0 && 2*n >= min(p.size, maxPrefetchRows) && p.calls < max(p.s.traits.Receivers, 1) {
 		p.start(n, func(ctx context.Context) { p.claim(ctx, n, patience) })
 	}
 }
@@ -209,7 +204,7 @@ func (p *prefetcher) claim(ctx context.Context, n int, patience time.Duration) {
 	p.rows = append(p.rows, rows...)
 	if stopError(ctx, p.s.stopped) != nil {
 		p.release()
-	} else if len(rows) > 0 {
+	} else if len(rows) > 0 && patience != never {
 		last := rows[len(rows)-1]
 		p.s.tasks.after(patience, func(context.Context) { p.releaseIfWaiting(last) })
 	}

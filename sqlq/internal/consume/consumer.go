@@ -77,14 +77,11 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			continue
 		}
 		most, err := s.claimLimit(ctx, len(buf))
-		if err == nil {
-			most, err = s.ahead.reserve(ctx, s.stopped, most)
-		}
 		if err != nil {
 			return 0, err
 		}
 		if rows := s.locked.take(ctx); len(rows) > 0 {
-			if n := s.deliver(ctx, s.startable(ctx, s.admit(ctx, most, rows)), buf); n > 0 {
+			if n := s.deliver(ctx, s.startable(ctx, rows), buf); n > 0 {
 				return n, nil
 			}
 			continue
@@ -105,7 +102,6 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			s.locked.missed()
 			rows, err = s.claims.claimSuspects(ctx, most)
 		}
-		rows = s.admit(ctx, most, rows)
 		if err == nil && s.txs != nil && len(rows) > 0 {
 			err = s.txs.beginTx(ctx, rows[0])
 			if errors.Is(err, settle.ErrCancelled) { // cancelled since the claim
@@ -145,6 +141,7 @@ func (s *consumer) hasRows() bool { return s.prefetcher.hasRows() || s.locked.ha
 // Receive, because any earlier one can take long.
 func (s *consumer) deliver(ctx context.Context, rows []*row, buf []*settle.Delivery) int {
 	rows = s.confirmLeases(ctx, rows)
+	s.prefetcher.delivering(rows)
 	for i, r := range rows {
 		buf[i] = &r.Delivery
 	}
@@ -211,8 +208,8 @@ func (s *consumer) claimsAllDue() bool {
 
 // Settle implements settle.Consumer.
 func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
-	for i := 0; s.ahead != nil && i < len(batch); i++ {
-		s.ahead.handled(batch[i].Delivery)
+	for i := range batch {
+		s.prefetcher.handled(batch[i].Delivery)
 	}
 	ctx = s.asLease(ctx)
 	jobs, queued := s.beginSettlements(batch)

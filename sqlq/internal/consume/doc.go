@@ -29,8 +29,8 @@
 //     statement, and validates it.
 //   - exclude.go and fair.go claim the rows that package pick chooses for shared limits and fair
 //     queues. page_reader.go reads the candidates for it.
-//   - claim_prefetch.go claims ahead for short handlers by default. claim_ahead.go limits the attempts
-//     that a crash costs with an explicit ClaimAhead. one_start.go supports an attempt limit of 1.
+//   - claim_prefetch.go claims ahead, by a number of rows that claim_prefetch_size.go decides.
+//     one_start.go supports an attempt limit of 1.
 //   - claim_stale.go renews the leases of a late claim before its jobs start.
 //   - predecessor.go defers a job while the previous job of its unique key is running.
 //   - activity.go sets a claim's priority for the pool. statistics.go refreshes planner statistics.

@@ -115,7 +115,11 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *cursor
 		if s.stmts.Guard != nil {
 			all = append(all, driver.Step{SQL: s.stmts.Guard.SQL, Args: s.stmts.Guard.Args(&vs)})
 		}
-		return append(all, s.claimStep(st, &vs, &rows, scan))
+		step := s.claimStep(st, &vs, &rows, scan)
+		if read := step.Rows; in.ahead && s.layout.ClaimAhead == 0 {
+			step.Rows = func(r driver.Rows) error { return read(&boundedRows{Rows: r, s: s.core, scan: scan}) }
+		}
+		return append(all, step)
 	}
 	steps := func() []driver.Step { return stepsOf(false) }
 	switch {
@@ -236,8 +240,8 @@ func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver
 		return errors.Join(errGuarded, tx.Rollback(ctx))
 	}
 	// A claim ahead sees its rows before it commits. It rolls back if a crash could dead-letter one of
-	// them while the row still waits for a worker.
-	if ahead && slices.ContainsFunc(*rows, (*row).needsWorker) {
+	// them while the row still waits for a worker, or if they would take too much memory.
+	if ahead && (slices.ContainsFunc(*rows, (*row).needsWorker) || s.isOversized(len(*rows), bodyBytes(*rows))) {
 		return errors.Join(errNeedsWorker, tx.Rollback(ctx))
 	}
 	var last, after []driver.Step

@@ -141,11 +141,12 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if r.MaxCrashes > 0 {
 		out.traits.StoreCrashes = c.storeCrashes
 	}
-	if l.ClaimAhead > 0 {
-		c.ahead = &aheadGuard{slots: r.Workers * r.Batch}
-		out.traits.Held = c.ahead.handled
+	if out.prefetcher = newPrefetcher(out); out.prefetcher != nil {
+		out.traits.Held = out.prefetcher.handled
+		if out.traits.Gather > 0 { // the waiting rows finish in quick succession too
+			out.traits.Gather = min(out.traits.Gather+out.prefetcher.most/2, maxGather)
+		}
 	}
-	out.prefetcher = newPrefetcher(out)
 	if out.locked = locked; locked != nil {
 		locked.s = out
 	}
@@ -270,7 +271,7 @@ func (q *Queue) checkClaimAhead(r settle.Registration, transactional bool) error
 	case ahead == 0:
 	case transactional:
 		return schema.ConfigError(q.Name, "ClaimAhead", "each waiting row would hold a transaction", "remove ClaimAhead, or use Handle instead of HandleTx")
-	case ahead > r.Prefetch-running:
+	case !r.DefaultPrefetch && ahead > r.Prefetch-running:
 		return schema.ConfigError(q.Name, "ClaimAhead", fmt.Sprintf("%d waiting and %d running rows exceed the prefetch of %d", ahead, running, r.Prefetch), "raise Options.Prefetch, or lower ClaimAhead")
 	}
 	return nil
@@ -335,7 +336,7 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 
 func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {
 	t := settle.Traits{
-		Prefetch:       r.Workers*r.Batch + q.Table.ClaimAhead,
+		Prefetch:       r.Workers * r.Batch,
 		Delay:          settle.DelayBySource,
 		Ordered:        q.Table.FIFO,
 		KeepsPosition:  q.Table.FIFO,

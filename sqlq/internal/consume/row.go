@@ -43,8 +43,7 @@ type row struct {
 
 	handler    *database.HandlerContext // set by the handler that has its transaction, and read by an ack
 	dbLock     any                      // its advisory lock in the database; guarded by advisoryLock.mu
-	occupies   bool                     // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
-	cannotWait bool                     // it is counted in aheadGuard.retries too; guarded by aheadGuard.mu
+	holdsBack  bool                     // it is counted in prefetcher.suspects; guarded by prefetcher.mu
 	prefetched atomic.Bool              // the prefetcher has claimed it, and Receive has not taken it
 	synced     bool                     // SyncClaim was called; only its worker uses this
 }

@@ -44,7 +44,6 @@ type core struct {
 	tasks         *tasks      // all background work; Close waits for it
 	renewals      *flightLoop // nil without a lease
 	watcher       *flightLoop // see [session.watch]
-	ahead         *aheadGuard // nil without Table.ClaimAhead
 	activity      activity
 	cursor        cursor
 	levels        knownLevels

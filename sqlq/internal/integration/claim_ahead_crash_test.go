@@ -15,6 +15,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
+const leasedRows = "SELECT count(*) FROM jobs WHERE locked_until > created_at"
+
 func aheadTable() sqlq.Table {
 	table := sqlq.Standard("jobs", "main")
 	table.ClaimAhead = 4
@@ -27,10 +29,9 @@ func TestClaimAhead_CrashesCostWaitingRowsOneAttempt(t *testing.T) {
 		sqltest.Publish(t, q, "poison", "a", "b", "c", "d")
 		for crash := range 3 {
 			c := sqltest.Open(t, q, settle.Registration{Prefetch: 5})
-			ds := sqltest.Receive(t, c, 5)
-			require.Equal(t, "poison", string(ds[0].Body))
-			if crash > 0 {
-				sqltest.RequireNoDelivery(t, c, "nothing is claimed ahead while a later attempt runs")
+			require.Equal(t, []string{"poison"}, sqltest.Bodies(sqltest.Receive(t, c, 1)))
+			if crash == 0 {
+				sqltest.Eventually(t, db, 5, leasedRows)
 			}
 			sqltest.Exec(t, db, "UPDATE jobs SET locked_until = created_at WHERE locked_until IS NOT NULL") // as a crash leaves them
 		}
@@ -54,14 +55,18 @@ func TestClaimAhead_ResumesAfterALaterAttempt(t *testing.T) {
 		sqltest.Publish(t, q, "running", "retried", "a", "b", "c")
 		sqltest.Exec(t, db, "UPDATE jobs SET attempt = 2 WHERE id = 2")
 		c := sqltest.Open(t, q, settle.Registration{Prefetch: 5})
-		for _, want := range []string{"running", "retried", "a"} {
-			ds := sqltest.Receive(t, c, 5)
+		receive := func(want string) *settle.Delivery {
+			ds := sqltest.Receive(t, c, 1)
 			require.Equal(t, []string{want}, sqltest.Bodies(ds))
-			if want != "a" {
-				settleAll(t, c, sqltest.Ack, ds...)
-			}
+			return ds[0]
 		}
-		assert.Equal(t, []string{"b", "c"}, sqltest.Bodies(receiveAll(t, c, 2)))
+		settleAll(t, c, sqltest.Ack, receive("running"))
+		retried := receive("retried")
+		settleAll(t, c, sqltest.Ack, receive("a"))
+		assert.Equal(t, 1, sqltest.One[int](t, db, leasedRows), "nothing is claimed ahead while a later attempt runs")
+		settleAll(t, c, sqltest.Ack, retried)
+		receive("b")
+		sqltest.Eventually(t, db, 2, leasedRows)
 	})
 }
 

@@ -3,6 +3,7 @@ package integration_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"testing"
 	"time"
 
@@ -59,4 +60,25 @@ func TestClaimAhead_RejectsUnsupportedSettings(t *testing.T) {
 		assert.Equal(t, "ClaimAhead", err.Setting)
 		assert.ErrorContains(t, err, reason)
 	}
+}
+
+// The claims are sized for small bodies when the large ones begin.
+func TestPrefetch_LargeBodiesAfterSmallOnesDoNotFillTheHeap(t *testing.T) {
+	t.Parallel()
+	const small, large, workers = 3000, 40, 2
+	db := open(t, sqltest.Postgres)
+	q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+	const insert = "INSERT INTO jobs (queue, payload) SELECT 'main', repeat('x', %d)::bytea FROM generate_series(1, %d)"
+	sqltest.Exec(t, db, fmt.Sprintf(insert, 1, small))
+	sqltest.Exec(t, db, fmt.Sprintf(insert, 1<<20, large))
+	sqltest.Serve(t, func(rt *settle.Runtime) {
+		rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+			if len(d.Body) > 1 { // acks that are under way count too, so it counts the rows behind this one
+				behind := sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE locked_until IS NOT NULL AND length(payload) > 1 AND id > "+d.ID)
+				assert.LessOrEqual(t, behind, large/2)
+			}
+			return settle.Ack()
+		}, settle.Options{Workers: workers, MaxCrashes: 3, DeadLetter: "main.dead"})
+	})
+	sqltest.Eventually(t, db, 0, "SELECT count(*) FROM jobs")
 }

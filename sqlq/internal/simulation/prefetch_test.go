@@ -366,10 +366,44 @@ func TestPrefetch_LeavesAnExplicitClaimAheadAlone(t *testing.T) {
 		f.enqueue(plannedJob, 0, warmUp+3*farWorkers)
 		f.serve(0)
 		f.awaitBlocked()
-		assert.Equal(t, 3, f.waiting())
+		waiting := f.waiting()
+		assert.Contains(t, []int{2, 3}, waiting, "a claim starts when half are missing")
 		time.Sleep(time.Second)
-		assert.Equal(t, 3, f.waiting())
+		assert.Equal(t, waiting, f.waiting())
 	})
+}
+
+// With handlers of a quarter of a round trip, a round per claim would leave the workers idle most of the time.
+func TestPrefetch_SizesClaimsByTheRateOfJobs(t *testing.T) {
+	t.Parallel()
+	const before, short = 600, roundTrip / 4
+	for name, c := range map[string]struct {
+		options     settle.Options
+		least, most int // waiting rows
+	}{
+		"defaults":          {least: 2 * farWorkers, most: int(2 * 10 * time.Millisecond / short * farWorkers)},
+		"explicit Prefetch": {options: settle.Options{Prefetch: 3 * farWorkers}, least: 1, most: 2 * farWorkers},
+	} {
+		t.Run(name, func(t *testing.T) {
+			farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+				f.length = func(n int) time.Duration {
+					if n >= before && n < before+farWorkers {
+						return blockingJob
+					}
+					return short
+				}
+				f.enqueue(plannedJob, 0, before+300)
+				f.serve(0, app.With(c.options))
+				f.awaitStarts(before + farWorkers)
+				time.Sleep(8 * roundTrip)
+				waiting := f.waiting()
+				assert.GreaterOrEqual(t, waiting, c.least)
+				assert.LessOrEqual(t, waiting, c.most)
+				time.Sleep(100 * time.Millisecond)
+				assert.Zero(t, f.waiting(), "behind slow jobs")
+			})
+		})
+	}
 }
 
 func TestPrefetch_ShutdownReleasesWaitingJobs(t *testing.T) {
