@@ -76,7 +76,7 @@ COUNT ?= 20
 # The last release, for make compat, compare-relay, bench-against and explore ROLLING=1.
 RELEASE ?= 4aa82902
 
-BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
+BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka redis
 ROUNDS ?= 5
 PEAK_PARTS = consume-postgres,consume-postgres-jobs,presets-postgres
 
@@ -124,7 +124,7 @@ NO_SERVERS = unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p');
 
 .DEFAULT_GOAL := help
 .PHONY: help quick test test-race check test-latest test-all stress explore compat compare-relay services install-services stop clean lint \
-	compile-tests install-check vulncheck tidy pin format fuzz screenshots bench bench-against
+	compile-tests install-check vulncheck tidy pin format fuzz screenshots install-peers bench bench-against
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -226,7 +226,10 @@ screenshots: ## Regenerate the screenshots in docs/ui.md.
 	@bash scripts/services.sh with chromium -- \
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./internal/e2e/browser
 
-bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and an hour. ONLY=fleet runs one set or part.
+install-peers: ## Install graphile-worker for the benchmarks, and check the types of its program. Needs Node.js 26.
+	@cd bench/graphile && npm install --silent --no-package-lock --no-audit --no-fund && npm run --silent check
+
+bench: install-peers ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and an hour. ONLY=fleet runs one set or part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \
 		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) $(if $(DURATION),-duration $(DURATION)) -out RESULTS.md -json results.json'
 

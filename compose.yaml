@@ -352,6 +352,12 @@ services:
     network_mode: host
     entrypoint: [/headless-shell/headless-shell, --no-sandbox, --disable-gpu, --hide-scrollbars, --remote-debugging-port=21800]
     healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21800], interval: 1s, timeout: 5s, retries: 60 }
+  redis:
+    image: redis:8
+    ports: ["127.0.0.1:21679:6379"]
+    command: [redis-server, --save, "", --appendonly, "no"]
+    healthcheck: { test: [CMD, redis-cli, ping], interval: 1s, timeout: 5s, retries: 60 }
+
   # It scrapes tests, which listen on 127.0.0.1. They put files into the folder that services.sh names.
   prometheus:
     image: prom/prometheus:v3.5.3

@@ -30,6 +30,18 @@ func consumeParts() []part {
 			}, peers...),
 		})
 	}
+	fewWorkers := func(d database) part {
+		options := jobOptions(presetWorkers)
+		options.MaxCrashes = 3 // as in the app
+		return headlinePart(consumeSet, fmt.Sprint(d.name, "-", presetWorkers), d.about, comparison{
+			name: fmt.Sprintf("%s, %d workers, rows deleted", d.title, presetWorkers), messages: 2000, span: 2, base: loopName,
+			work: "settle has the app's options. The loop leases 250 rows at a time on each of 2 connections.",
+			contestants: []contestant{
+				{name: "settle", prepare: d.consume(standardTable(), settleTable(options, 0))},
+				{name: loopName, role: roleRaw, prepare: d.consume(standardTable(), deleteLoops(2, 250))},
+			},
+		})
+	}
 	ahead := keptTable()
 	ahead.ClaimAhead = workers
 	r := configuredRabbit
@@ -64,6 +76,8 @@ func consumeParts() []part {
 		}),
 		deleting(mysqlDatabase, 4, 2000, "The loop leases 25 rows at a time on each of 4 connections."),
 		deleting(mariadbDatabase, 4, 2000, "The loop is the same as on MySQL."),
+		fewWorkers(mysqlDatabase),
+		fewWorkers(mariadbDatabase),
 		deleting(sqliteDatabase, 1, 3000, "The loop leases 100 rows at a time. goqite runs 100 loops of `Receive` and `Delete`.",
 			contestant{name: "goqite", role: rolePeer, prepare: func(ctx context.Context, n int) (run, error) { return goqiteLoops(ctx, n, workers) }}),
 		headlinePart(consumeSet, "rabbit", aboutRabbit, comparison{

@@ -124,6 +124,7 @@ func newPage(f *figures.File) *page {
 	p.addTable(fairCostSet, fairCostHeader, fairCost)
 	p.addTable(startSet, startHeader, start)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
+	p.addLines(peersSet, "Work", "settle", "Limit", "Peer")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")

@@ -14,7 +14,7 @@ var openParts, longOpenPart = openTransactionParts()
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(),
+	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(), peersParts(),
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(), bulkListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
@@ -22,7 +22,7 @@ var parts = slices.Concat(
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
-// network, presets, enqueue, consume, everyday, open-transaction, backup, limits and lists.
+// network, peers, presets, enqueue, consume, everyday, open-transaction, backup, limits and lists.
 const (
 	headlineSet = "headline"
 	fleetSet    = "fleet"
@@ -33,6 +33,7 @@ const (
 	fairCostSet = "fair-cost"
 	startSet    = "start"
 	networkSet  = "network"
+	peersSet    = "peers"
 	presetsSet  = "presets"
 	enqueueSet  = "enqueue"
 	consumeSet  = "consume"
@@ -80,7 +81,7 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 func (p part) headline() bool {
 	return slices.Contains([]string{
 		fleetSet, slowSet, ordinarySet, retriesSet, fairSet, fairCostSet, startSet,
-		networkSet, presetsSet, enqueueSet, consumeSet, everydaySet, openSet, backupSet, limitsSet, listsSet,
+		networkSet, peersSet, presetsSet, enqueueSet, consumeSet, everydaySet, openSet, backupSet, limitsSet, listsSet,
 	}, p.set)
 }
 
