@@ -95,6 +95,7 @@ func featureBackends() []featureBackend {
 		{"record", recordFeatures},
 		{"services", serviceFeatures},
 		{"tools", toolFeatures},
+		{"workflows", workflowFeatures},
 	}
 	return append([]featureBackend{
 		{name: "memory", areas: []featureArea{{"bulk", memoryFeatures}}},

@@ -26,7 +26,7 @@ import (
 
 // featureTables are emptied before each set-up.
 var featureTables = []string{
-	"bench_jobs", "bench_jobs_batches", "bench_jobs_batch_parts", "bench_schedules", "bench_stored_schedules", "bench_settle_control",
+	"bench_jobs", "bench_jobs_batches", "bench_jobs_batch_parts", "bench_jobs_children", "bench_schedules", "bench_stored_schedules", "bench_settle_control",
 	"bench_outbox", "bench_outbox_relay", "bench_outbox_receipts", "bench_inbox", "bench_orders",
 }
 
@@ -100,7 +100,7 @@ func tableBackend(d database, areas []featureArea) featureBackend {
 			return b.empty(ctx)
 		}
 		err := cmp.Or(b.exec(ctx, drop), b.exec(ctx, "CREATE TABLE bench_orders (id VARCHAR(100) PRIMARY KEY)"),
-			b.service.Migrate(ctx, b.box.Migrations(), b.inbox.Migrations()))
+			b.service.Migrate(ctx, b.box.Migrations(), b.inbox.Migrations(), b.service.ChildMigrations()))
 		outdated = err != nil
 		return cmp.Or(err, b.empty(ctx))
 	}

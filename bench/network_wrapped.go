@@ -44,6 +44,7 @@ func wrappedConsumePart() part {
 		work: "The loop leases one row in a transaction and deletes it in autocommit, in five round trips. It sets no isolation level and no idle limit.",
 		contestants: []contestant{
 			{name: "settle", prepare: prepare(settleTable(settle.Options{Workers: 1}, 0))},
+			{name: "`MaxCrashes` as in an app", prepare: prepare(settleTable(settle.Options{Workers: 1, MaxCrashes: 3}, 0))},
 			{name: plain, role: roleRaw, prepare: prepare(deleteLoops(1, 1))},
 		},
 	})

@@ -21,7 +21,7 @@ const (
 	// depthTimeout is how long a page waits for the depth of one queue.
 	depthTimeout = 2 * time.Second
 	// countWait is how long a page waits for the large counts of a table. A refresh shows the others.
-	countWait = 350 * time.Millisecond
+	countWait = 80 * time.Millisecond
 	// tabsWait is how long a finished list waits for its tabs, unless the list itself was slower.
 	tabsWait = time.Second
 )

@@ -220,7 +220,7 @@ func (s *survey) fill(ctx context.Context, scan *jobSearch, from position, match
 	if err != nil {
 		return nil, err
 	}
-	scan.deadline = time.Now().Add(totalsTime)
+	scan.deadline = time.Now().Add(headsTime)
 	more, err := scan.take(ctx, s.among(from, ids), limit-len(matches))
 	return append(matches, more...), err
 }

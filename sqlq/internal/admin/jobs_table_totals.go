@@ -14,8 +14,9 @@ import (
 // limit, for as long as time allows.
 
 const (
-	totalsTime   = 400 * time.Millisecond
-	totalsGrowth = 4 // of the limit, and so of the time, from one round to the next
+	totalsTime   = 100 * time.Millisecond
+	headsTime    = 400 * time.Millisecond // for filtering the first rows of large groups
+	totalsGrowth = 4                      // of the limit, and so of the time, from one round to the next
 )
 
 // totals returns the number of jobs in each state. elapsed is how long the survey has taken.

@@ -14,7 +14,8 @@ import (
 
 const (
 	// The window lasts windowClaims claims, so that a claim returns before the other rows are used up. Its maximum is
-	// how long a new job of a higher priority may have to wait.
+	// how long a new job of a higher priority may have to wait. That job also waits for a claim, so if even the fastest
+	// claim takes longer, as across a slow network, the maximum is one and a half of those.
 	windowClaims = 3
 	minWindow    = 10 * time.Millisecond
 	maxWindow    = 20 * time.Millisecond
@@ -26,7 +27,7 @@ const (
 	// A round is short if it takes less than shortRoundClaims claims, and less than maxShortRound.
 	shortRoundClaims = 10
 	maxShortRound    = 250 * time.Millisecond
-	// A row may wait for patienceRounds rounds, or for minPatience if that is longer.
+	// A row may wait for patienceRounds rounds, two windows or minPatience, whichever is longest.
 	patienceRounds = 3
 	minPatience    = 50 * time.Millisecond
 )
@@ -39,6 +40,7 @@ type prefetchSize struct {
 
 	size     int           // the rows that may wait
 	patience time.Duration // how long a row may wait; 0 while nothing is claimed ahead
+	fastest  time.Duration // of the backlog's claims
 	sample   claimSample
 }
 
@@ -69,6 +71,7 @@ func newPrefetchSize(s *consumer) prefetchSize {
 // reset stops claiming ahead until a new sample allows it.
 func (z *prefetchSize) reset() {
 	z.patience = 0
+	z.fastest = never
 	z.sample = claimSample{}
 	if !z.isFixed {
 		z.size = min(z.round, z.most)
@@ -78,6 +81,7 @@ func (z *prefetchSize) reset() {
 // measure adds a claim of a backlog to the sample, and applies a complete sample. The size at most doubles, because a
 // few claims in quick succession say little about the workers.
 func (z *prefetchSize) measure(rows []*row, took time.Duration, now time.Time) {
+	z.fastest = min(z.fastest, took)
 	sample := &z.sample
 	if sample.began.IsZero() {
 		sample.began = now
@@ -92,12 +96,13 @@ func (z *prefetchSize) measure(rows []*row, took time.Duration, now time.Time) {
 	}
 	perRow := max(now.Sub(sample.began)/time.Duration(sample.rows), 1)
 	perClaim := sample.claimTime / time.Duration(sample.claims)
+	window := min(max(windowClaims*perClaim, minWindow), max(maxWindow, 3*z.fastest/2), maxShortRound)
 	z.patience = 0
 	if round := perRow * time.Duration(z.round); round < min(shortRoundClaims*perClaim, maxShortRound) {
-		z.patience = max(patienceRounds*round, minPatience)
+		z.patience = max(patienceRounds*round, 2*window, minPatience)
 	}
-	window := min(max(windowClaims*perClaim, minWindow), maxWindow)
-	wanted := min(int(window/perRow), 2*z.size, maxWaitingBytes/(1+sample.bytes/sample.rows))
+	// Rounding up lets a size of 1 grow if the claims are what limits the rate.
+	wanted := min(int((window+perRow-1)/perRow), 2*z.size, maxWaitingBytes/(1+sample.bytes/sample.rows))
 	z.size = min(max(wanted, z.round), z.most)
 	*sample = claimSample{began: now}
 }
