@@ -227,7 +227,7 @@ screenshots: ## Regenerate the screenshots in docs/ui.md.
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./internal/e2e/browser
 
 install-peers: ## Install graphile-worker for the benchmarks, and check the types of its program. Needs Node.js 26.
-	@cd bench/graphile && npm install --silent --no-package-lock --no-audit --no-fund && npm run --silent check
+	@mkdir -p .cache && cp -R bench/graphile .cache && cd .cache/graphile && npm install --silent --no-package-lock --no-audit --no-fund && npm run --silent check
 
 bench: install-peers ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and an hour. ONLY=fleet runs one set or part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \

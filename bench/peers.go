@@ -42,14 +42,14 @@ func peersParts() []part {
 	return []part{row(8, 0), row(24, 0), row(500, 0), row(100, 10*time.Millisecond)}
 }
 
-// graphileProgram is relative to this module's directory.
-const graphileProgram = "graphile/worker.ts"
+// graphileProgram is the copy that make install-peers has installed, relative to this module's directory.
+const graphileProgram = "../.cache/graphile/worker.ts"
 
 func aboutPeers(ctx context.Context) (string, error) {
 	if os.Getenv("SETTLE_REDIS_URL") == "" {
 		return "", noServiceError{"SETTLE_REDIS_URL names no server"}
 	}
-	if _, err := os.Stat("graphile/node_modules"); err != nil {
+	if _, err := os.Stat(graphileProgram); err != nil {
 		return "", noServiceError{"graphile-worker is not installed; run make install-peers"}
 	}
 	return postgresDatabase.about(ctx)

@@ -139,6 +139,9 @@ func (p *Share) sizeFor(free int) int {
 	return max((max(free, 0)+p.pool.Open())/shareDivisor, p.pool.Least())
 }
 
+// mayShrink reports whether the server is so full that the pool is reduced, or soon may be.
+func (p *Share) mayShrink(free int) bool { return free < 2*shareDivisor*p.pool.Most }
+
 // observe sizes all pools from a count. connecting is the pool whose new connection has counted, or nil.
 func (s *Server) observe(free int, connecting *Share) {
 	s.mu.Lock()
@@ -150,8 +153,10 @@ func (s *Server) observe(free int, connecting *Share) {
 		} else {
 			s.resize(p, p.sizeFor(free))
 		}
+		if p.mayShrink(free) {
+			s.keepCounting()
+		}
 	}
-	s.keepCounting()
 }
 
 func (s *Server) resize(p *Share, size int) {
@@ -206,7 +211,7 @@ func (s *Server) needsCount() bool {
 	s.mu.Unlock()
 	for _, p := range s.shares {
 		open := p.pool.Open()
-		if p.IsReduced() && open >= p.Size() || open > p.pool.Least() && free < 2*shareDivisor*p.pool.Most {
+		if p.IsReduced() && open >= p.Size() || open > p.pool.Least() && p.mayShrink(free) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			isOnly := !s.counting

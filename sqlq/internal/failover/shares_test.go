@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -94,18 +95,27 @@ func TestDefaultPools_YieldToOtherClientsAndGrowAgain(t *testing.T) {
 		s.limitConnections(t, "72")
 		c := s.connectWithDefaults(t)
 		beginTransactions(t, c, defaultSize)()
-		require.Equal(t, defaultSize, appConnections(c))
 
-		others := make([]client, 8)
-		for i := range others {
-			others[i] = s.connect(t)
-			holdConnections(t, others[i], maxConns)()
+		const others = 8
+		const share = (72 - others*maxConns) / 4
+		var leave []func()
+		for range others {
+			other := s.connect(t)
+			leave = append(leave, holdConnections(t, other, maxConns), func() { assert.NoError(t, other.Close()) })
 		}
-		require.Eventually(t, func() bool { return appConnections(c) <= (72-len(others)*maxConns)/4 }, sqltest.Deadline, poll)
-		require.Positive(t, appConnections(c), "they did not just expire")
+		require.Eventually(t, func() bool { return appConnections(c) <= share }, sqltest.Deadline, poll)
+		end := beginTransactions(t, c, share-1) // settle's pool has a connection too
+		brief, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		var err error
+		for n := share - 1; n < defaultSize && err == nil; n++ {
+			_, err = c.SQL().BeginTx(brief, nil) // it ends with its context
+		}
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		end()
 
-		for _, other := range others {
-			require.NoError(t, other.Close())
+		for _, do := range leave {
+			do()
 		}
 		beginTransactions(t, c, defaultSize)
 	})

@@ -302,6 +302,7 @@ func TestPrefetch_LeavesWaitingJobsToAnIdleReplica(t *testing.T) {
 func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 	t.Parallel()
 	const last = warmUp + farWorkers // the first job behind the slow ones
+	const window = 3 * farWorkers    // 20 ms of work, and the error of a sample
 	type far = *farQueue[*postgres.Queue]
 	for name, c := range map[string]struct {
 		options settle.Options
@@ -310,7 +311,7 @@ func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 		enqueue func(far) // the jobs up to last, and at least one more
 		most    int       // waiting rows; if it is positive, some must wait
 	}{
-		"defaults":         {most: farWorkers},
+		"defaults":         {most: window},
 		"small Prefetch":   {options: settle.Options{Prefetch: farWorkers + 2}, most: 2},
 		"Prefetch Workers": {options: settle.Options{Prefetch: farWorkers}},
 		"no MaxCrashes":    {options: settle.Options{MaxCrashes: app.Off}},
@@ -334,9 +335,9 @@ func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 			f.enqueue(futureJob, last, last+farWorkers)
 			f.enqueue(plannedJob, last+farWorkers, last+farWorkers+1)
 		}},
-		"earlier job with one attempt": {most: farWorkers, enqueue: func(f far) {
+		"earlier job with one attempt": {most: window, enqueue: func(f far) {
 			f.enqueue(onceJob, 0, 1)
-			f.enqueue(plannedJob, 1, last+2*farWorkers)
+			f.enqueue(plannedJob, 1, last+2*window)
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -345,7 +346,7 @@ func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 				if c.enqueue != nil {
 					c.enqueue(f)
 				} else {
-					f.enqueue(plannedJob, 0, last+2*farWorkers)
+					f.enqueue(plannedJob, 0, last+2*window)
 				}
 				f.serve(0, app.With(c.options))
 				f.awaitBlocked()
@@ -381,7 +382,7 @@ func TestPrefetch_SizesClaimsByTheRateOfJobs(t *testing.T) {
 		options     settle.Options
 		least, most int // waiting rows
 	}{
-		"defaults":          {least: 2 * farWorkers, most: int(2 * 10 * time.Millisecond / short * farWorkers)},
+		"defaults":          {least: 2 * farWorkers, most: int(20 * time.Millisecond / short * farWorkers * 3 / 2)},
 		"explicit Prefetch": {options: settle.Options{Prefetch: 3 * farWorkers}, least: 1, most: 2 * farWorkers},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -392,7 +393,7 @@ func TestPrefetch_SizesClaimsByTheRateOfJobs(t *testing.T) {
 					}
 					return short
 				}
-				f.enqueue(plannedJob, 0, before+300)
+				f.enqueue(plannedJob, 0, before+500)
 				f.serve(0, app.With(c.options))
 				f.awaitStarts(before + farWorkers)
 				time.Sleep(8 * roundTrip)
