@@ -125,6 +125,7 @@ func newPage(f *figures.File) *page {
 	p.addTable(startSet, startHeader, start)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(peersSet, "Work", "settle", "Limit", "Peer")
+	p.addLines(workflowsSet, "Work", "settle", "Peer")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
@@ -175,7 +176,7 @@ func (p *page) addLines(set string, header ...string) {
 		row[0] = l.work
 		row[1] = rateText(l.settle)
 		for _, r := range l.references {
-			cell := &row[1+r.role]
+			cell := &row[min(1+int(r.role), len(row)-1)]
 			if *cell != "" {
 				*cell += "<br>"
 			}

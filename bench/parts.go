@@ -14,37 +14,36 @@ var openParts, longOpenPart = openTransactionParts()
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(), peersParts(),
+	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(), peersParts(), workflowParts(),
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(), bulkListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
-	storedParts(), searchParts(), workflowParts(), []part{featuresPart},
+	storedParts(), searchParts(), []part{idleFlowsPart, featuresPart},
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
-// network, peers, presets, enqueue, consume, everyday, open-transaction, backup, limits and lists.
+// network, peers, workflows, presets, enqueue, consume, everyday, open-transaction, backup, limits and lists.
 const (
-	headlineSet = "headline"
-	fleetSet    = "fleet"
-	slowSet     = "slow"
-	ordinarySet = "ordinary"
-	retriesSet  = "retries"
-	fairSet     = "fair"
-	fairCostSet = "fair-cost"
-	startSet    = "start"
-	networkSet  = "network"
-	peersSet    = "peers"
-	presetsSet  = "presets"
-	enqueueSet  = "enqueue"
-	consumeSet  = "consume"
-	everydaySet = "everyday"
-	openSet     = "open-transaction"
-	backupSet   = "backup"
-	limitsSet   = "limits"
-	listsSet    = "lists"
-	detailsSet  = "details" // the parts without a set
-
+	headlineSet  = "headline"
+	fleetSet     = "fleet"
+	slowSet      = "slow"
+	ordinarySet  = "ordinary"
+	retriesSet   = "retries"
+	fairSet      = "fair"
+	fairCostSet  = "fair-cost"
+	startSet     = "start"
+	networkSet   = "network"
+	peersSet     = "peers"
 	workflowsSet = "workflows"
+	presetsSet   = "presets"
+	enqueueSet   = "enqueue"
+	consumeSet   = "consume"
+	everydaySet  = "everyday"
+	openSet      = "open-transaction"
+	backupSet    = "backup"
+	limitsSet    = "limits"
+	listsSet     = "lists"
+	detailsSet   = "details" // the parts without a set
 )
 
 // part is a group of measurements that runs, fails and is stored as a unit.
@@ -81,7 +80,7 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 func (p part) headline() bool {
 	return slices.Contains([]string{
 		fleetSet, slowSet, ordinarySet, retriesSet, fairSet, fairCostSet, startSet,
-		networkSet, peersSet, presetsSet, enqueueSet, consumeSet, everydaySet, openSet, backupSet, limitsSet, listsSet,
+		networkSet, peersSet, workflowsSet, presetsSet, enqueueSet, consumeSet, everydaySet, openSet, backupSet, limitsSet, listsSet,
 	}, p.set)
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -44,22 +45,23 @@ type flowEngine struct {
 type flowOpener func(ctx context.Context, finished func()) (flowEngine, error)
 
 func workflowParts() []part {
-	steps := func(name string, steps, workflows int) comparison {
-		return flowComparison(name, flow{Steps: steps}, steps*workflows,
-			"Workflows run their steps in turn, and each step stores 190 bytes. The time includes starting them. A message is one step.")
+	row := func(name string, c comparison) part {
+		return part{name: workflowsSet + "-" + name, set: workflowsSet, about: aboutPostgres, comparisons: func() []comparison { return []comparison{c} }}
 	}
-	comparisons := []comparison{
-		steps("5 steps", 5, 800), steps("300 steps", 300, 16), steps("3,000 steps", 3000, 1),
-		flowComparison("100 children", flow{Children: 100}, 1000,
-			"Each workflow starts 100 children and reads their results of 190 bytes. The time includes starting the parents. A message is one child."),
-		flowComparison("signals", flow{Awaits: true}, 1000,
-			"Workflows are already waiting, and each ends after its signal. The time includes sending. A message is one signal."),
+	steps := func(steps, workflows int) part {
+		return row(strconv.Itoa(steps), flowComparison(thousands(float64(steps))+" steps", flow{Steps: steps}, steps*workflows,
+			"Workflows run their steps in turn, and each step stores 190 bytes. The time includes starting them. A message is one step."))
 	}
 	return []part{
-		{name: workflowsSet + "-speed", set: workflowsSet, about: aboutPostgres, comparisons: func() []comparison { return comparisons }},
-		{name: workflowsSet + "-idle", set: workflowsSet, about: aboutPostgres, extras: []extra{{"latency", flowLatency}, {"cost of waiting", flowIdleCost}}},
+		steps(5, 800), steps(300, 16), steps(3000, 1),
+		row("children", flowComparison("100 children", flow{Children: 100}, 1000,
+			"Each workflow starts 100 children and reads their results of 190 bytes. The time includes starting the parents. A message is one child.")),
+		row("signals", flowComparison("signals", flow{Awaits: true}, 1000,
+			"Workflows are already waiting, and each ends after its signal. The time includes sending. A message is one signal.")),
 	}
 }
+
+var idleFlowsPart = part{name: "idle-workflows", about: aboutPostgres, extras: []extra{{"latency", flowLatency}, {"cost of waiting", flowIdleCost}}}
 
 func flowComparison(name string, f flow, messages int, work string) comparison {
 	const done = "every workflow's success is committed"
