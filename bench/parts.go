@@ -86,7 +86,7 @@ func (p part) headline() bool {
 
 // hasReplicas reports whether p runs several libraries in turn, each for a long time.
 func (p part) hasReplicas() bool {
-	return slices.Contains([]string{fleetSet, slowSet, ordinarySet, retriesSet, fairCostSet, startSet, backupSet}, p.set)
+	return slices.Contains([]string{fleetSet, slowSet, ordinarySet, retriesSet, fairCostSet, startSet, workflowsSet, backupSet}, p.set)
 }
 
 func (p part) sets() []string {
