@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -71,6 +72,9 @@ func TestPrefetch_LargeBodiesAfterSmallOnesDoNotFillTheHeap(t *testing.T) {
 	const insert = "INSERT INTO jobs (queue, payload) SELECT 'main', repeat('x', %d)::bytea FROM generate_series(1, %d)"
 	sqltest.Exec(t, db, fmt.Sprintf(insert, 1, small))
 	sqltest.Exec(t, db, fmt.Sprintf(insert, 1<<20, large))
+	db.DB = scanCounter{db.DB, func(bytes int) {
+		assert.Less(t, bytes, large/2<<20, "a claim that is rolled back must not read all rows")
+	}}
 	sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			if len(d.Body) > 1 { // acks that are under way count too, so it counts the rows behind this one
@@ -81,4 +85,52 @@ func TestPrefetch_LargeBodiesAfterSmallOnesDoNotFillTheHeap(t *testing.T) {
 		}, settle.Options{Workers: workers, MaxCrashes: 3, DeadLetter: "main.dead"})
 	})
 	sqltest.Eventually(t, db, 0, "SELECT count(*) FROM jobs")
+}
+
+// scanCounter reports how many bytes each first step of a transaction has scanned.
+type scanCounter struct {
+	engine.DB
+	report func(bytes int)
+}
+
+func (c scanCounter) Conn(ctx context.Context) (engine.Conn, error) {
+	conn, err := c.DB.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return scanCountingConn{conn, c.report}, nil
+}
+
+type scanCountingConn struct {
+	engine.Conn
+	report func(bytes int)
+}
+
+func (c scanCountingConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+	first = slices.Clone(first)
+	for i, step := range first {
+		if step.Rows != nil {
+			first[i].Rows = func(rows engine.Rows) error {
+				counted := &scanCountingRows{Rows: rows}
+				defer func() { c.report(counted.bytes) }()
+				return step.Rows(counted)
+			}
+		}
+	}
+	return c.Conn.Begin(ctx, first...)
+}
+
+type scanCountingRows struct {
+	engine.Rows
+	bytes int
+}
+
+func (r *scanCountingRows) Scan(dest ...any) error {
+	err := r.Rows.Scan(dest...)
+	for _, d := range dest {
+		if b, ok := d.(*[]byte); ok {
+			r.bytes += len(*b)
+		}
+	}
+	return err
 }
