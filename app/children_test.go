@@ -147,6 +147,37 @@ func TestMap_FailsForADeletedChild(t *testing.T) {
 	})
 }
 
+func TestDeleteJobs_OfCompletedJobsKeepsTheChildrenOfAWaitingParent(t *testing.T) {
+	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		f.define("leaf", func(context.Context, *settle.Delivery) (string, error) { return "done", nil })
+		reached := make(chan struct{}, 100)
+		parent := func(ctx context.Context, d *settle.Delivery) (string, error) {
+			result, err := calls([]string{"leaf"}, job.To("other"))(ctx, d)
+			if err == nil {
+				reached <- struct{}{}
+				_, err = awaitsApproval(days)(ctx, d)
+			}
+			return result, err
+		}
+		id := f.enqueue("root", parent)
+		f.start()
+		<-reached
+		f.until(id, isWaiting)
+
+		completed := sqlq.JobFilter{State: sqlq.JobCompleted}
+		r, err := f.deleteJobs(t.Context(), completed)
+		require.ErrorContains(t, err, "its parent, job "+id+", is unfinished")
+		assert.Equal(t, []int{0, 1}, []int{r.Done, r.Failed})
+
+		f.send(id, "yes")
+		assert.Equal(t, "(done)", f.result(id))
+		child := f.children(id, "all")[0]
+		r, err = f.deleteJobs(t.Context(), sqlq.JobFilter{State: sqlq.JobCompleted, RowID: child})
+		require.NoError(t, err)
+		assert.Equal(t, 1, r.Done)
+	})
+}
+
 func TestDeleteJobs_ErasesDescendantsAndSignals(t *testing.T) {
 	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
 		running, release := make(chan struct{}), make(chan struct{})

@@ -61,7 +61,7 @@ type erasedRow struct {
 
 	// See erase_dependents.go.
 	dependents []any
-	obstacle   error // why one of them cannot be deleted now
+	obstacle   error // why the row or one of them cannot be deleted now
 }
 
 // eraseByID applies [sqlq.JobDelete].
@@ -213,6 +213,9 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 		}
 	}
 	if err := e.lockDependents(ctx, tx, rows); err != nil {
+		return nil, err
+	}
+	if err := e.keepNeededChildren(ctx, tx, rows); err != nil {
 		return nil, err
 	}
 	var doomed, members []any
