@@ -46,4 +46,8 @@ func TestWrap_WarnsIfAllWorkersTogetherCanExhaustThePool(t *testing.T) {
 	require.Len(t, warnings, 1)
 	assert.Contains(t, warnings[0], "only 10 connections for the 12 workers")
 	assert.Contains(t, warnings[0], "raise its size to 14 or more")
+
+	defer open("settle.signal.approved").Close(t.Context())
+	require.Len(t, warnings, 2)
+	assert.Contains(t, warnings[1], "for the 13 workers", "the workers of a signal share one connection")
 }

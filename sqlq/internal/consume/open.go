@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -391,6 +392,9 @@ func (s *core) warnOfStarvation() {
 	workers := 0
 	if s.span > 0 && s.rules.connections == 0 {
 		workers = s.reg.Workers
+	}
+	if strings.HasPrefix(s.layout.GroupValue, workflow.SignalQueuePrefix) { // its deliveries share transactions
+		workers = min(workers, 1)
 	}
 	release, warning := database.CountWorkers(s.queue.DB, s.source, workers)
 	s.atEnd = append(s.atEnd, release)
