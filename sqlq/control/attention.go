@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ops/symptom"
+	"github.com/settlemq/settle/internal/workflow"
 )
 
 // Attention is one condition that an operator should look at.
@@ -154,6 +156,9 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) && len(e.shared.KeyPauses) == 0 {
 			add(symptom.Stalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
 		}
+	case fresh && *e.Backlog > 0 && strings.HasPrefix(groupOf(e.Name), workflow.SignalQueuePrefix):
+		add(symptom.NoWorkers, "", "No live worker has passed this signal to Router.Use, and its backlog is %s. "+
+			"If its name is misspelt, cancel the jobs of this queue, and send the signal again.", backlogText(*e.Backlog))
 	case fresh && *e.Backlog > 0:
 		add(symptom.NoWorkers, "", "No live worker reports this queue, and its backlog is %s.%s", backlogText(*e.Backlog), unreported)
 	case !e.shared.Known: // Forget has removed the queue, or no worker ever reported it

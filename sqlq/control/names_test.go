@@ -146,6 +146,16 @@ func TestUnknownName_IsReportedWithTheClosest(t *testing.T) {
 	}
 }
 
+func TestUnknownName_IsNotReportedForTheQueueThatStarts(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, sqltest.SQLite)
+	log := new(warnings)
+	ctl := New(f.db, Options{Logger: log.logger()})
+	require.NoError(t, ctl.SetDefaultLimit(t.Context(), Exactly("a:jobs/emails"), Limit{Rate: 50}))
+	f.startAt(inSchema("a"), ctl, ack)
+	assert.Empty(t, log.String())
+}
+
 func TestRuntime_WarnsOfSourcesWithOneName(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, sqltest.SQLite)

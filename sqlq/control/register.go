@@ -48,7 +48,7 @@ func (c *Control) register(ctx context.Context, m hook.GateMember[*settle.Delive
 		err = c.registerAlone(ctx, r, plainID)
 	}
 	for _, q := range r.all {
-		if !q.Known && !q.Pending && isPart(q.Name, text(m.Queue)) {
+		if !q.Known && !q.Pending && q.Name != text(m.Queue) && isPart(q.Name, text(m.Queue)) {
 			c.warnUnknown(q.Name, m.Queue)
 		}
 	}
