@@ -9,19 +9,27 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// outboxes returns the outboxes of the options and of the runtime's relays, one for each table.
+// outboxes returns one outbox for each table: those of the options, of the runtime's relays, and of the other
+// relays that are running on the database of a queue table.
 func (h *handler) outboxes() []*outbox.Box {
 	all := slices.Clone(h.options.Outboxes)
 	if h.rt == nil {
 		return all
 	}
+	var relayed []*outbox.Box
 	for _, service := range h.rt.AddedServices() {
-		relay, ok := service.(*outbox.Relay)
-		if !ok || relay == nil || relay.Box == nil || relay.Box.Database() == nil {
-			continue
+		if relay, ok := service.(*outbox.Relay); ok && relay != nil && relay.Box != nil && relay.Box.Database() != nil {
+			relayed = append(relayed, relay.Box)
 		}
-		if !slices.ContainsFunc(all, func(box *outbox.Box) bool { return box.Place() == relay.Box.Place() }) {
-			all = append(all, relay.Box)
+	}
+	for _, table := range h.options.Tables {
+		if db, ok := table.(outbox.DB); ok && db.Database() != nil {
+			relayed = append(relayed, outbox.Relayed(db)...)
+		}
+	}
+	for _, box := range relayed {
+		if !slices.ContainsFunc(all, func(other *outbox.Box) bool { return other.Place() == box.Place() }) {
+			all = append(all, box)
 		}
 	}
 	return all

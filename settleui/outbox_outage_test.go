@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
@@ -89,6 +90,37 @@ func TestOutbox_OutageIsVisibleWithItsCause(t *testing.T) {
 		assert.Contains(t, page, "Ready 0 Running 0 Scheduled 0 Oldest 0 s")
 		assert.NotContains(t, page, "Sending fails")
 	})
+}
+
+// The backlog exceeds what the relay holds for one destination, so some records are deferred without a try.
+func TestOutbox_OutageOfARelayWithoutTheRuntimeKeepsItsCause(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		box := d.waitingRecords(1000)
+		v := &visitor{t: t, page: settleui.New(&settle.Runtime{}, settleui.Options{Tables: []sqlq.Browser{d.emails}})}
+		ctx, stop := context.WithCancel(t.Context())
+		done := make(chan error)
+		go func() {
+			done <- (&outbox.Relay{Box: box, Publisher: outbox.ByQueue(slowRefusal("orders"), slowRefusal("other")), Done: outbox.OnConfirm}).Run(ctx)
+		}()
+		time.Sleep(30 * time.Second)
+		for i := range 12 {
+			time.Sleep(15 * time.Second)
+			assert.Regexp(t, `Needs attention .*the broker is unreachable.*connection refused`, v.open("").text(), i)
+		}
+		stop()
+		require.NoError(t, <-done)
+		assert.Empty(t, outbox.Relayed(d.DB))
+	})
+}
+
+// slowRefusal is a queue that tries to connect until its context ends, as RabbitMQ's does.
+type slowRefusal string
+
+func (queue slowRefusal) Place() settle.Place { return settle.Place{Queue: string(queue)} }
+
+func (slowRefusal) Publish(ctx context.Context, _ ...settle.Message) error {
+	<-ctx.Done()
+	return &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 }
 
 func TestOutbox_OfARelayIsShownOnce(t *testing.T) {

@@ -104,7 +104,8 @@ type Options struct {
 	// are shown with their depth, dead letters and partitions, also while every consumer is down. Most
 	// requests call it, concurrently. With an error, it may return the queues that it did find.
 	Sources func(context.Context) ([]control.Watched, error)
-	// Outboxes are shown with their backlog and dead letters. Those of the runtime's relays are always shown.
+	// Outboxes are shown with their backlog and dead letters. Those of the runtime's relays are always shown,
+	// and so are those of the relays that are running on the database of one of the Tables.
 	Outboxes []*outbox.Box
 	// Schedulers are shown with the queue, recent runs and next run of each entry. They need not run in this
 	// process.

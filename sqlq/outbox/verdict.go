@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -60,7 +61,7 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 		case dispatch.Defer:
 			r.verdict = settle.Verdict{Action: actionDefer, Deferred: true, Delay: v.Delay, Cause: v.Err}
 			if v.Err == nil {
-				r.verdict.Cause = fmt.Errorf("destination %q: %w", entry.To, errNoCapacity)
+				r.verdict.Cause = fmt.Errorf("destination %q: %w", entry.To, cmp.Or(v.Behind, errNoCapacity))
 			}
 		}
 	}

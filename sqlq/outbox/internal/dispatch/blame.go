@@ -324,6 +324,9 @@ func (d *Dispatcher) applyFailure(c *chain, t try, now time.Time) {
 	v := Verdict{Action: Park, Delay: t.spread, Result: t.Result}
 	if !counts {
 		v = d.deferral(t, now)
+		if v.Outage {
+			to.failure = t.Err
+		}
 		inGrace := t.Kind == Misconfigured && (!v.Outage || now.Sub(d.evidence.outageSince) <= configGrace)
 		lacking = lacking && !t.beside && !inGrace
 	} else if t.witnessed {

@@ -28,6 +28,7 @@ type destination struct {
 	strikes  int       // the calls since failingSince that had a witness
 	blamed   Result    // the last failure that counted as a try because of a witness
 	blamedAt time.Time // when; zero after a confirm
+	failure  error     // the last one of an outage; nil after a confirm
 
 	retries, overflow pacer // for its records that failed, and for those without capacity
 }
@@ -297,6 +298,7 @@ func (to *destination) confirm(call *Call, now time.Time) {
 	}
 	to.untried = false
 	to.failingSince = time.Time{}
+	to.failure = nil
 	to.strikes = 0
 	to.blamedAt = time.Time{}
 }
@@ -308,7 +310,7 @@ func (d *Dispatcher) unsentVerdict(to *destination, now time.Time) Verdict {
 		return Verdict{Action: Park, Delay: to.retries.wait(now), Result: to.blamed}
 	}
 	stalled := max(to.waited(now), to.failedFor(now))
-	return Verdict{Action: Defer, Delay: max(min(stalled, d.MaxBackoff), Patience) + to.overflow.wait(now)}
+	return Verdict{Action: Defer, Delay: max(min(stalled, d.MaxBackoff), Patience) + to.overflow.wait(now), Behind: to.failure}
 }
 
 // minGap is the least time between the ends of the waits of two records of a backlog.

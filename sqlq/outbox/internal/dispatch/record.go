@@ -62,6 +62,9 @@ type Verdict struct {
 	Result
 	Outage bool // it was deferred, and the broker has confirmed nothing since its call began
 	Lone   bool // no other record has been rejected since the last confirm
+
+	// Behind is why the destination has no capacity, if its earlier records have failed.
+	Behind error
 }
 
 // A Record is a claimed record. The dispatcher owns it from Add until Leave or TakeFinished returns it.
