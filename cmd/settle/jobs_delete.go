@@ -38,8 +38,17 @@ func (s *shell) jobsDelete(ctx context.Context, cmd *cli.Command) error {
 			return err
 		}
 	}
-	if err := s.changeJobs(ctx, sel, c); err != nil || !coversAll || s.dryRun {
+	if err := s.changeJobs(ctx, sel, c); err != nil || !coversAll {
 		return err
+	}
+	if s.dryRun {
+		if sel.outbox != "" {
+			s.note("dry run: the finished records of outbox %q that match would be emptied too; they are not counted", sel.outbox)
+		}
+		return nil
+	}
+	if sel.outbox != "" {
+		s.note("the finished records of outbox %q that match were emptied too; they are not counted", sel.outbox)
 	}
 	return s.eraseControlData(ctx)
 }

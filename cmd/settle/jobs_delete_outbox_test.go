@@ -24,8 +24,12 @@ func TestJobsDelete_SearchesTheOutboxForAllQueues(t *testing.T) {
 
 	s.exec("UPDATE outbox SET processed_at = 1")
 	assert.NotEqual(t, exitOK, s.run("jobs delete"+flags).code, "it needs a confirmation")
-	assert.Equal(t, exitOK, s.run("jobs delete -dry-run"+flags).code)
+	dry := s.run("jobs delete -dry-run" + flags)
+	assert.Equal(t, exitOK, dry.code)
+	assert.Contains(t, dry.errs, `outbox "outbox" that match would be emptied`)
 	assert.Contains(t, records(), "annette")
-	assert.Equal(t, exitOK, s.run("jobs delete -yes"+flags).code)
+	erased := s.run("jobs delete -yes" + flags)
+	assert.Equal(t, exitOK, erased.code)
+	assert.Contains(t, erased.errs, `outbox "outbox" that match were emptied`)
 	assert.NotContains(t, records(), "annette")
 }
