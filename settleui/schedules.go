@@ -230,5 +230,5 @@ func entryReport(q url.Values, rows []scheduleRow) string {
 	if i < 0 || rows[i].Paused || badFrom != nil || badTo != nil {
 		return ""
 	}
-	return fmt.Sprintf("The schedule “%s” was resumed. Its runs from %s to %s were dropped.", rows[i].Name, stamp(from), stamp(to))
+	return fmt.Sprintf("The schedule “%s” was resumed. Any runs from %s to %s were dropped.", rows[i].Name, stamp(from), stamp(to))
 }

@@ -111,7 +111,7 @@ func TestScheduleActions_SayWhatTheyDrop(t *testing.T) {
 		assert.Contains(t, row("cleanup").text(), "Pause cleanup and drop its missed runs since "+missed)
 		assert.Contains(t, pressScheduleButton(row("cleanup"), "pause").text(), "Resuming drops its runs since "+missed)
 		resumed := pressScheduleButton(row("cleanup"), "resume")
-		assert.Contains(t, resumed.text(), "was resumed. Its runs from "+missed+" to ")
+		assert.Contains(t, resumed.text(), "was resumed. Any runs from "+missed+" to ")
 		pressScheduleButton(row("cleanup"), "pause")
 		assert.NotContains(t, v.open(resumed.address).text(), "was resumed")
 
