@@ -80,6 +80,9 @@ const (
 	// Chromium is a headless browser. Its address is that of its debugging port.
 	Chromium Service = "chromium"
 
+	// Redis serves only the benchmark of asynq.
+	Redis Service = "redis"
+
 	// Prometheus scrapes metrics and evaluates alert rules: see PrometheusFiles.
 	Prometheus Service = "prometheus"
 
@@ -126,6 +129,7 @@ var variables = map[Service]string{
 	KafkaB:        "SETTLE_KAFKA_B_ADDR",
 	KafkaC:        "SETTLE_KAFKA_C_ADDR",
 	Chromium:      "SETTLE_CHROMIUM_URL",
+	Redis:         "SETTLE_REDIS_URL",
 	Prometheus:    "SETTLE_PROMETHEUS_URL",
 
 	PostgresCluster: "SETTLE_POSTGRES_CLUSTER",
