@@ -90,7 +90,7 @@ func TestAddresses_MayBeIncompleteOutsideCI(t *testing.T) {
 }
 
 func TestURL_FailsForAnUnknownService(t *testing.T) {
-	assert.Equal(t, `failed: services: "redis" is not a service`, failureOrSkip(t, func(t testing.TB) { URL(t, "redis") }))
+	assert.Equal(t, `failed: services: "nats" is not a service`, failureOrSkip(t, func(t testing.TB) { URL(t, "nats") }))
 }
 
 func TestVariables_MatchTheScript(t *testing.T) {
