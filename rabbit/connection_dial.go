@@ -111,7 +111,7 @@ func (b *Broker) dialError(n *node, user string, err error) error {
 			if !n.secure() && reply != amqp.ErrCredentials && reply != amqp.ErrVhost {
 				text += " (check that the port serves AMQP; a TLS port needs amqps://)"
 			}
-			err = errors.New(text)
+			err = &net.OpError{Op: "dial", Net: "tcp", Err: errors.New(text)}
 		}
 	}
 	if config != nil {

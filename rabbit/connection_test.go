@@ -85,6 +85,7 @@ func TestDialCutDuringLogin(t *testing.T) {
 	var config *settle.ConfigError
 	require.False(t, errors.As(err, &config), "%v", err)
 	assert.Contains(t, err.Error(), "ended during the handshake")
+	assert.ErrorAs(t, err, new(*net.OpError), "a relay reports it as an unreachable broker")
 }
 
 // cutAtLogin closes the connection instead of sending the login.
