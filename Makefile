@@ -119,8 +119,9 @@ run_tests = env $(TOOL_GC) go $(if $(RACE),$(RUN_TOOL),run) $(TESTLIST) -times=.
 # $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests and stops the servers.
 suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" $(SERVICES_SH) with $(1) -- $(call run_tests,-isolate $(2))
 
-# NO_SERVERS hides the servers' addresses from the next command, so that their tests are skipped.
-NO_SERVERS = unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p');
+# NO_SERVERS hides the servers' addresses from the next command, so that their tests are skipped. The variable that it
+# sets also gives the tests the longer deadlines of a suite.
+NO_SERVERS = unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p'); SETTLE_REQUIRE_SERVICES=none
 
 .DEFAULT_GOAL := help
 .PHONY: help quick test test-race check test-latest test-all stress explore compat compare-relay services install-services stop clean lint \

@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/job"
@@ -19,6 +20,9 @@ import (
 )
 
 // This file has one seed of TestWorkflows_MatchModel: its operator, and the rules for what its handlers have seen.
+
+// endlessRuns is far more runs than any seed needs. Further runs count as no progress.
+const endlessRuns = 5000
 
 type modelCase struct {
 	*modelWorld
@@ -32,6 +36,9 @@ type modelCase struct {
 	// The operator polls soon after each event, and then ever more rarely. Otherwise its polls would take most of the CPU.
 	events chan struct{}
 	pause  time.Duration
+	// A seed fails if none of its handlers returns for sqltest.Deadline. A deadline for the whole workflow would make
+	// the verdict on a long one depend on the machine's speed.
+	stalled *time.Timer
 
 	mu       sync.Mutex // guards the fields below, and what they point to
 	jobs     map[string]*modelJob
@@ -39,6 +46,7 @@ type modelCase struct {
 	signals  []*modelSignal
 	reached  map[string]int // how often a handler has reached each signal and failure
 	running  int            // handlers
+	runs     int            // of all handlers
 	failures int            // the permanent ones that can dead-letter the root
 	resumes  int
 	problems []error
@@ -133,7 +141,12 @@ func (c *modelCase) handle(ctx context.Context, name string, d *settle.Delivery)
 		c.running++
 	})
 	defer offer(c.events)
-	defer c.locked(func() { c.running-- })
+	defer c.locked(func() {
+		c.running--
+		if c.runs++; c.runs < endlessRuns {
+			c.stalled.Reset(sqltest.Deadline)
+		}
+	})
 	return c.run(ctx, d.ID, j.node, j.at)
 }
 
@@ -169,6 +182,11 @@ func unless(err error, expected ...error) error {
 
 // play enqueues the workflow, and operates it until it has succeeded. It returns the broken rules.
 func (c *modelCase) play(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	c.locked(func() {
+		c.stalled = time.AfterFunc(sqltest.Deadline, func() { cancel(errors.New("no progress")) })
+	})
 	main := c.queues["main"]
 	id, err := modelFlow.Enqueue(ctx, main, modelArgs{c.seed, c.root.name}, job.Key(c.key()), job.Delay(days))
 	if err != nil {
@@ -202,7 +220,7 @@ func (c *modelCase) play(ctx context.Context) error {
 			err = c.sendSignals(ctx)
 		}
 	}
-	return fmt.Errorf("the workflow has not finished: %w\n%s", errors.Join(err, ctx.Err()), c.describe())
+	return fmt.Errorf("the workflow has not finished: %w\n%s", errors.Join(err, context.Cause(ctx)), c.describe())
 }
 
 // disturb restarts the app, cancels the root, or gives a job an extra run.

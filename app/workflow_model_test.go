@@ -129,7 +129,7 @@ func checkModel[Q app.Queue](t *testing.T, db app.DB[Q], first, last int) {
 		slots <- struct{}{}
 		seeds.Go(func() {
 			defer func() { <-slots }()
-			assert.NoError(t, w.cases[seed].play(bounded(t)), "SETTLE_WORKFLOW_SEEDS=%d-%[1]d: %v", seed, w.cases[seed].root)
+			assert.NoError(t, w.cases[seed].play(t.Context()), "SETTLE_WORKFLOW_SEEDS=%d-%[1]d: %v", seed, w.cases[seed].root)
 		})
 	}
 	seeds.Wait()
