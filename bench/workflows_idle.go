@@ -18,7 +18,8 @@ const (
 	flowPause   = 150 * time.Millisecond
 	idleJobs    = 100_000
 	idleParents = 10_000
-	idleWindow  = 10 * time.Second
+	idleWindow  = 20 * time.Second
+	idleRounds  = 3
 )
 
 func flowLatency(ctx context.Context, w *sheet, scale int) error {
@@ -102,50 +103,88 @@ type idleLoad struct {
 }
 
 func flowIdleCost(ctx context.Context, w *sheet, scale int) error {
-	window := idleWindow / time.Duration(scale)
-	fmt.Fprintf(w, "One app with %d workers runs for %v while no job is due. The jobs that wait for a signal are copies of one such row. "+
-		"Each parent has one delayed child. The server's CPU time is that of all its processes.\n\n", flowWorkers, window)
-	rows := [][]string{{"waiting", "jobs", "app CPU, ms/s", "server CPU, ms/s", "job table, MB"}}
-	for _, load := range []idleLoad{
+	window, rounds := idleWindow/time.Duration(scale), max(1, idleRounds/scale)
+	fmt.Fprintf(w, "One app with %d workers starts on a filled and vacuumed table, and runs for %v while no job is due. The loads alternate "+
+		"for %d rounds. The jobs that wait for a signal are copies of one such row. Each parent has one delayed child. The server's CPU "+
+		"time is that of all its processes.\n\n", flowWorkers, window, rounds)
+	loads := []idleLoad{
 		{"nothing", 0, func(context.Context, *settleFlows, flowEngine, int) error { return nil }},
 		{"delayed jobs", max(1, idleJobs/scale), fillDelayed},
 		{"for a signal", max(1, idleJobs/scale), fillAwaiting},
 		{"for a child", max(1, idleParents/scale), fillParents},
-	} {
-		row, err := load.measure(ctx, w, window)
-		if err != nil {
-			return fmt.Errorf("%s: %w", load.name, err)
+	}
+	costs := make([]idleCosts, len(loads))
+	for range rounds {
+		for i, load := range loads {
+			if err := load.measure(ctx, window, &costs[i]); err != nil {
+				return fmt.Errorf("%s: %w", load.name, err)
+			}
 		}
-		rows = append(rows, row)
+	}
+	rows := [][]string{{"waiting", "jobs", "app CPU, ms/s", "server CPU, ms/s", "job table, MB"}}
+	for i, load := range loads {
+		cost := costs[i]
+		w.keep(load.name, "app CPU, ms/s", cost.app...)
+		w.keep(load.name, "job table, MB", cost.megabytes)
+		serverText := "–"
+		if len(cost.server) > 0 {
+			w.keep(load.name, "server CPU, ms/s", cost.server...)
+			serverText = spreadText(cost.server, 1)
+		}
+		rows = append(rows, []string{load.name, thousands(float64(load.jobs)), spreadText(cost.app, 1), serverText, fmt.Sprintf("%.1f", cost.megabytes)})
 	}
 	table(w, rows)
 	return nil
 }
 
-// measure returns the load's row of the report.
-func (load idleLoad) measure(ctx context.Context, w *sheet, window time.Duration) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, runLimit)
-	defer cancel()
-	s := &settleFlows{finished: func() {}, childOptions: []job.Option{job.Delay(flowWait)}}
+// idleCosts has a load's milliseconds of CPU time per second in each round.
+type idleCosts struct {
+	app, server []float64
+	megabytes   float64
+}
+
+// prepare fills the tables, and stops the app that has done so. A PostgreSQL session that has prepared a statement
+// on an empty table replans it for a while once the table is large, and that is a cost of filling, not of waiting.
+func (load idleLoad) prepare(ctx context.Context) error {
+	s := &settleFlows{finished: func() {}, childOptions: []job.Option{job.Delay(flowWait)}, leavesTables: true}
 	e, err := s.open(ctx)
 	if err != nil {
-		return nil, err
+		return err
+	}
+	err = load.fill(ctx, s, e, load.jobs)
+	e.end()
+	if err != nil {
+		return err
+	}
+	db, err := openPostgres()
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	if _, err := db.ExecContext(ctx, fmt.Sprintf("VACUUM ANALYZE %[1]s, %[1]s_batches, %[1]s_batch_parts, %[1]s_children", flowTable)); err != nil {
+		return err
+	}
+	_, err = db.ExecContext(ctx, "CHECKPOINT") // writing the new rows is no cost of waiting
+	return err
+}
+
+// measure adds one round to cost.
+func (load idleLoad) measure(ctx context.Context, window time.Duration, cost *idleCosts) error {
+	ctx, cancel := context.WithTimeout(ctx, runLimit)
+	defer cancel()
+	if err := load.prepare(ctx); err != nil {
+		return err
+	}
+	s := &settleFlows{finished: func() {}, reusesTables: true}
+	e, err := s.open(ctx)
+	if err != nil {
+		return err
 	}
 	defer e.end()
-	if err := load.fill(ctx, s, e, load.jobs); err != nil {
-		return nil, err
+	if err := s.sql.QueryRowContext(ctx, "SELECT pg_total_relation_size('"+flowTable+"') / 1048576.0").Scan(&cost.megabytes); err != nil {
+		return err
 	}
-	if _, err := s.sql.ExecContext(ctx, fmt.Sprintf("VACUUM ANALYZE %[1]s, %[1]s_batches, %[1]s_batch_parts, %[1]s_children", flowTable)); err != nil {
-		return nil, err
-	}
-	if _, err := s.sql.ExecContext(ctx, "CHECKPOINT"); err != nil { // writing the new rows is no cost of waiting
-		return nil, err
-	}
-	var megabytes float64
-	if err := s.sql.QueryRowContext(ctx, "SELECT pg_total_relation_size('"+flowTable+"') / 1048576.0").Scan(&megabytes); err != nil {
-		return nil, err
-	}
-	wait(ctx, window/5) // polls are more frequent just after work
+	wait(ctx, window/4) // polls are more frequent just after a start
 
 	// The server's time is omitted if its processes cannot be read, as in a container.
 	server, noServer := postgresProcess(ctx, s.sql)
@@ -157,17 +196,11 @@ func (load idleLoad) measure(ctx context.Context, w *sheet, window time.Duration
 	}
 	serverBefore, appBefore := serverTime(), cpuTime()
 	wait(ctx, window)
-	appCost := 1000 * float64(cpuTime()-appBefore) / float64(window)
-	serverCost := 1000 * float64(serverTime()-serverBefore) / float64(window)
-
-	w.keep(load.name, "app CPU, ms/s", appCost)
-	w.keep(load.name, "job table, MB", megabytes)
-	serverText := "–"
-	if noServer == nil {
-		w.keep(load.name, "server CPU, ms/s", serverCost)
-		serverText = fmt.Sprintf("%.1f", serverCost)
+	cost.app = append(cost.app, 1000*float64(cpuTime()-appBefore)/float64(window))
+	if spent := serverTime() - serverBefore; noServer == nil {
+		cost.server = append(cost.server, 1000*float64(spent)/float64(window))
 	}
-	return []string{load.name, thousands(float64(load.jobs)), fmt.Sprintf("%.1f", appCost), serverText, fmt.Sprintf("%.1f", megabytes)}, ctx.Err()
+	return ctx.Err()
 }
 
 func fillDelayed(ctx context.Context, s *settleFlows, _ flowEngine, n int) error {

@@ -34,6 +34,8 @@ type settleFlows struct {
 	finished     func()
 	childRuns    func() // optional
 	childOptions []job.Option
+	// By default, the tables are dropped before the start and after the end.
+	reusesTables, leavesTables bool
 
 	queue *postgres.Queue
 	sql   *sql.DB
@@ -64,7 +66,10 @@ func (s *settleFlows) open(ctx context.Context) (e flowEngine, err error) {
 	a.Router.Use(flowChild, flowSignal)
 	flowJob.Work(a.Router, s.workflow)
 	flowChild.Work(a.Router, s.child)
-	if err = s.drop(ctx); err == nil {
+	if !s.reusesTables {
+		err = s.drop(ctx)
+	}
+	if err == nil {
 		err = a.Migrate(ctx)
 	}
 	if err != nil {
@@ -83,7 +88,11 @@ func (s *settleFlows) open(ctx context.Context) (e flowEngine, err error) {
 		succeeded: sqlCount(s.sql, flowTable+" WHERE queue = '"+flowQueue+"' AND final_state = 'succeeded'"),
 		end: func() {
 			stop()
-			if err := errors.Join(<-stopped, db.Close(), s.drop(context.WithoutCancel(ctx)), s.sql.Close()); err != nil {
+			err := errors.Join(<-stopped, db.Close())
+			if !s.leavesTables {
+				err = errors.Join(err, s.drop(context.WithoutCancel(ctx)))
+			}
+			if err := errors.Join(err, s.sql.Close()); err != nil {
 				log.Printf("stopping settle: %v", err)
 			}
 		},
