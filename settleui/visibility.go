@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/ops/waiting"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -85,7 +85,7 @@ func (v visibility) signals() bool { return v.Arguments && v.Steps }
 
 // in returns what is visible of the jobs in a group of a queue table.
 func (v visibility) in(group string) visibility {
-	if jobtree.IsSignalQueue(group) {
+	if workflow.IsSignalQueue(group) {
 		v.Arguments = v.signals()
 	}
 	return v
@@ -96,7 +96,7 @@ func (h *handler) checkSignalFilter(ctx context.Context, at address) error {
 	if at.Argument == "" || h.sees.signals() {
 		return nil
 	}
-	isSignals := func(q queue) bool { return q.jobs != nil && jobtree.IsSignalQueue(q.jobs.Table().GroupValue) }
+	isSignals := func(q queue) bool { return q.jobs != nil && workflow.IsSignalQueue(q.jobs.Table().GroupValue) }
 	var covered []queue
 	if at.Source != "" {
 		q, err := h.findAt(ctx, at)

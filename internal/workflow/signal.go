@@ -31,6 +31,9 @@ const (
 // SignalQueue returns the queue that delivers a signal.
 func SignalQueue(signal string) string { return SignalQueuePrefix + signal }
 
+// IsSignalQueue reports whether a group holds signals or their dead letters.
+func IsSignalQueue(group string) bool { return strings.HasPrefix(group, SignalQueuePrefix) }
+
 // Signal is one value for one job.
 type Signal struct {
 	Name, Round string

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -156,7 +155,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) && len(e.shared.KeyPauses) == 0 {
 			add(symptom.Stalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
 		}
-	case fresh && *e.Backlog > 0 && strings.HasPrefix(groupOf(e.Name), workflow.SignalQueuePrefix):
+	case fresh && *e.Backlog > 0 && workflow.IsSignalQueue(groupOf(e.Name)):
 		add(symptom.NoWorkers, "", "No live worker has passed this signal to Router.Use, and its backlog is %s. "+
 			"If its name is misspelt, cancel the jobs of this queue, and send the signal again.", backlogText(*e.Backlog))
 	case fresh && *e.Backlog > 0:

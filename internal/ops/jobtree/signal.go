@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"unicode/utf8"
 
 	"github.com/settlemq/settle/internal/format/steplog"
@@ -20,9 +19,6 @@ import (
 
 // maxSignals limits the names of signals that a tree looks up, and the jobs of each in one state.
 const maxSignals = 5
-
-// IsSignalQueue reports whether a group holds signals or their dead letters.
-func IsSignalQueue(group string) bool { return strings.HasPrefix(group, workflow.SignalQueuePrefix) }
 
 // IsSignalEntry reports whether the value of an entry is that of a signal.
 func IsSignalEntry(e steplog.Entry) bool { return e.Kind == steplog.Await || e.Kind == steplog.Signal }

@@ -393,7 +393,7 @@ func (s *core) warnOfStarvation() {
 	if s.span > 0 && s.rules.connections == 0 {
 		workers = s.reg.Workers
 	}
-	if strings.HasPrefix(s.layout.GroupValue, workflow.SignalQueuePrefix) { // its deliveries share transactions
+	if workflow.IsSignalQueue(s.layout.GroupValue) { // its deliveries share transactions
 		workers = min(workers, 1)
 	}
 	release, warning := database.CountWorkers(s.queue.DB, s.source, workers)
