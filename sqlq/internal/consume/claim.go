@@ -203,7 +203,9 @@ func (in scope) now() scope {
 	if in.fresh == nil {
 		return in
 	}
-	return in.fresh()
+	fresh := in.fresh()
+	fresh.ahead = in.ahead
+	return fresh
 }
 
 // scan starts a cursor scan for the statement. A claim of listed rows does not use the cursor.

@@ -96,7 +96,6 @@ func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, be
 func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *cursorScan, n int) (rows []*row, began time.Duration, err error) {
 	s := l.s
 	scan := schema.NewScanner(s.layout)
-	isBounded := in.ahead && s.layout.ClaimAhead == 0
 	stepsOf := func(single bool) []driver.Step {
 		began = s.now()
 		in := in.now() // it may have waited for its turn
@@ -117,7 +116,7 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *cursor
 			all = append(all, driver.Step{SQL: s.stmts.Guard.SQL, Args: s.stmts.Guard.Args(&vs)})
 		}
 		step := s.claimStep(st, &vs, &rows, scan)
-		if read := step.Rows; isBounded {
+		if read := step.Rows; in.ahead && s.layout.ClaimAhead == 0 {
 			step.Rows = func(r driver.Rows) error { return read(&boundedRows{Rows: r, s: s.core, scan: scan}) }
 		}
 		return append(all, step)
