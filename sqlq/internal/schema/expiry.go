@@ -73,8 +73,11 @@ type StoredKey struct{ Group, Key string }
 // FreeExpiredKeys takes the keys from the rows that meet [Layout.LosesKey]. It reads first, because an
 // UPDATE needs a privilege, and on MySQL would lock the gap of an absent key.
 func (l *Layout) FreeExpiredKeys(ctx context.Context, ex driver.Execer, keys ...StoredKey) error {
+	if len(keys) == 0 || !l.Has(RoleUnique) { // the usual case, which must not pay for building the condition
+		return nil
+	}
 	loses := l.LosesKey()
-	if loses == "" || len(keys) == 0 || !l.Has(RoleUnique) {
+	if loses == "" {
 		return nil
 	}
 	where := " WHERE " + l.HasKey(":group") + " AND " + loses
