@@ -125,6 +125,7 @@ func deleteCustomer[Q app.Queue](t *testing.T, workers, admin app.DB[Q], begin b
 		require.NoError(t, b.EnqueueOnly("new").PublishIn(ctx, tx, settle.Message{Key: "ann"}))
 		r, err := b.DeleteJobsIn(ctx, tx, sqlq.JobFilter{Key: "ann"})
 		assert.ErrorIs(t, err, sqlq.ErrInFlight)
+		assert.NotContains(t, err.Error(), "group", "the call concerns the whole table")
 		assert.Equal(t, [2]int{7, 1}, [2]int{r.Done, r.Skipped})
 		r, err = b.DeleteJobsIn(ctx, tx, sqlq.JobFilter{Key: "bob", State: sqlq.JobDead})
 		assert.NoError(t, err)

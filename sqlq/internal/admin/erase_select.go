@@ -60,6 +60,9 @@ type selectedRows struct {
 
 // DeleteJobs deletes the jobs that match a filter.
 func (q *Queue) DeleteJobs(ctx context.Context, d Deletion) (sqlq.JobResult, error) {
+	if d.Table != nil { // its errors name the table without a group
+		q = NewQueue(q.db, q.table, schema.QueueName(q.db.Dialect, q.table.Name, ""), q.key, q.invalid, q.stale)
+	}
 	s, err := q.selectErased(ctx, d)
 	if err != nil {
 		return sqlq.JobResult{}, err
