@@ -9,9 +9,10 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// addDemand adds to the limits of a queue how many ready jobs they apply to, and whether any recent job has matched them.
+// addDemand adds to the limits of a queue how many ready jobs they apply to. For limits and paused values, it adds
+// whether any recent job has matched them.
 func (h *handler) addDemand(ctx context.Context, view *limitedQueue, shared control.Queue) {
-	if len(view.Limits) == 0 {
+	if len(view.Limits)+len(view.PausedKeys) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
@@ -27,8 +28,12 @@ func (h *handler) addDemand(ctx context.Context, view *limitedQueue, shared cont
 	}
 	for i := range view.Limits {
 		row := &view.Limits[i]
-		row.Unmatched = d.IsUnmatched(row.stored)
+		row.Unmatched = d.IsUnmatched(row.stored.By, row.stored.Key)
 		row.Ready = d.Ready(row.stored.By, row.stored.Key)
 		row.AtLeast = d.AtLeast
+	}
+	for i := range view.PausedKeys {
+		row := &view.PausedKeys[i]
+		row.Unmatched = d.IsUnmatched(row.stored.By, row.stored.Key)
 	}
 }

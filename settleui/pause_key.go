@@ -20,6 +20,9 @@ type pausedKey struct {
 	Scope   string
 	Until   time.Time // zero: until it is resumed
 	Address string    // empty if its key is hidden
+
+	Unmatched bool
+	stored    control.KeyPause
 }
 
 // findPauses returns the paused values of q that match a search. As in findLimits, a search finds no hidden key.
@@ -30,11 +33,12 @@ func (v visibility) findPauses(q control.Queue, search string) (rows []pausedKey
 		if search != "" && (!sees || !matchesSearch(p.Key, search)) {
 			continue
 		}
+		shown := control.Limit{By: p.By, Key: p.Key}
 		if !sees {
-			p.Key = hiddenText
+			shown.Key = hiddenText
 			at = ""
 		}
-		rows = append(rows, pausedKey{limitRow{Limit: control.Limit{By: p.By, Key: p.Key}}.Scope(), p.Until, at})
+		rows = append(rows, pausedKey{Scope: limitRow{Limit: shown}.Scope(), Until: p.Until, Address: at, stored: p})
 	}
 	return rows
 }

@@ -1,6 +1,7 @@
 package settleui_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -39,6 +40,11 @@ func TestReasons_NameAChildAndHideItsKey(t *testing.T) {
 		assert.NotContains(t, text, "acme")
 
 		assert.Regexp(t, `whole queue 5 – idle 1 ready job Edit .* each header Tenant 1 – idle No recent job has matched it`, all.open("?"+form("view", "limits", "queue", "jobs/pages").Encode()).text())
+
+		require.NoError(t, ctl.PauseKey(t.Context(), "pages", control.KeyPause{By: control.ByType, Key: "embde"}))
+		text = all.open("?" + form("view", "limits", "queue", "jobs/pages").Encode()).text()
+		assert.Contains(t, text, "embde No recent job has matched it")
+		assert.Equal(t, 2, strings.Count(text, "No recent job"), "the paused key has a job")
 
 		b, err := p.batches.Create(t.Context(), batch.StallAfter(time.Microsecond))
 		require.NoError(t, err)

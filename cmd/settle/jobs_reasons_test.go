@@ -116,6 +116,17 @@ func TestReasons_OfRealJobs(t *testing.T) {
 		assert.Regexp(t, `sacn .*no recent job has matched it`, limits)
 		assert.Equal(t, 2, strings.Count(limits, "no recent job"))
 
+		pauses := []control.KeyPause{{By: control.ByKey, Key: "acme"}, {By: control.ByType, Key: "scna"}}
+		for _, p := range pauses {
+			require.NoError(t, s.Control.PauseKey(ctx, "pages", p))
+		}
+		limits = s.await(`scna .*this value is paused, but no recent job has matched it`, "limits")
+		assert.Regexp(t, `acme .*this value is paused *\n`, limits)
+		s.await(`"key":"acme",[^}]*"unmatched":false.*"key":"scna",[^}]*"unmatched":true`, "limits", "-json")
+		for _, p := range pauses {
+			require.NoError(t, s.Control.ResumeKey(ctx, "pages", p.By, p.Key))
+		}
+
 		parent, err := document.Enqueue(ctx, s.pages, page{Do: "snooze"})
 		require.NoError(t, err)
 		shown := s.await(`waits for +the child jobs of "pages"; job \d+ \(scan in pages\) waits for a snooze \(no scan yet\)`, "jobs", "show", "pages", parent)

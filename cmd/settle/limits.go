@@ -197,7 +197,7 @@ func limitRows(q control.Queue, d waiting.Demand) (rows []table.Row) {
 		if l.Concurrency == 0 && l.Rate == 0 {
 			row[9] = cmp.Or(note, "exempt")
 		}
-		if d.IsUnmatched(l) {
+		if d.IsUnmatched(l.By, l.Key) {
 			row[9] = cmp.Or(note, "no recent job has matched it")
 		}
 		row[8] = d.ReadyText(l.By, l.Key)
@@ -230,7 +230,11 @@ func limitRows(q control.Queue, d waiting.Demand) (rows []table.Row) {
 		rows = []table.Row{{shownName(q.Name), pauseText(q), "", "", "", "", "", "", "", cmp.Or(note, "no limits")}}
 	}
 	for _, p := range q.KeyPauses {
-		rows = append(rows, table.Row{shownName(q.Name), untilText(p.Until), shownName(string(p.By)), shownName(p.Key), "", "", "", "", "", cmp.Or(note, "this value is paused")})
+		state := "this value is paused"
+		if d.IsUnmatched(p.By, p.Key) {
+			state += ", but no recent job has matched it"
+		}
+		rows = append(rows, table.Row{shownName(q.Name), untilText(p.Until), shownName(string(p.By)), shownName(p.Key), "", "", "", "", "", cmp.Or(note, state)})
 	}
 	return rows
 }

@@ -14,10 +14,10 @@ import (
 
 // This file reads the jobs that `settle limits` compares with the limits.
 
-// readDemand returns the demand of each queue that has a limit, by name. It counts only the jobs of the command's
-// table. A failure is a warning, because the limits are still worth showing.
+// readDemand returns the demand of each queue that has a limit or a paused value, by name. It counts only the jobs of
+// the command's table. A failure is a warning, because the limits are still worth showing.
 func (s *shell) readDemand(ctx context.Context, ctl *control.Control, queues []control.Queue) map[string]waiting.Demand {
-	if !slices.ContainsFunc(queues, func(q control.Queue) bool { return len(q.Limits) > 0 }) {
+	if !slices.ContainsFunc(queues, waiting.HasRules) {
 		return nil
 	}
 	var tables map[string]sqlq.Browser
@@ -69,11 +69,14 @@ func demandJSON(q control.Queue, d waiting.Demand) map[string]any {
 	value := controlJSON(q)
 	for i, l := range q.Limits {
 		entry := value["limits"].([]map[string]any)[i]
-		entry["unmatched"] = d.IsUnmatched(l)
+		entry["unmatched"] = d.IsUnmatched(l.By, l.Key)
 		if d.IsCounted {
 			entry["ready_jobs"] = d.Ready(l.By, l.Key)
 			entry["ready_jobs_at_least"] = d.AtLeast
 		}
+	}
+	for i, p := range q.KeyPauses {
+		value["key_pauses"].([]map[string]any)[i]["unmatched"] = d.IsUnmatched(p.By, p.Key)
 	}
 	for i, u := range q.Usage {
 		if d.IsCounted {

@@ -55,7 +55,7 @@ func TestPauseKey_IsConfirmedListedAndResumed(t *testing.T) {
 	assert.WithinDuration(t, time.Now().Add(time.Hour), q.KeyPauses[0].Until, 30*time.Minute)
 	assert.False(t, q.Paused)
 	assert.Regexp(t, `until resumed +key +acme +`, run("limits list"))
-	assert.Contains(t, run("-json limits list"), `{"by":"key","key":"acme","until":null}`)
+	assert.Contains(t, run("-json limits list"), `{"by":"key","key":"acme","unmatched":false,"until":null}`)
 
 	assert.Equal(t, "jobs/orders: resumed key = \"acme\"\n", run("resume -by key -key acme"))
 	assert.Equal(t, "jobs/orders: key = \"acme\" is not paused\n", run("resume -by key -key acme"))

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// This file compares the limits of a queue with its jobs.
+// This file compares the limits and paused values of a queue with its jobs.
 
 // sampleSize is the number of jobs that are read in each state.
 const sampleSize = 1000
@@ -46,13 +46,16 @@ func (d Demand) ReadyText(by control.By, key string) string {
 	return strconv.Itoa(d.Ready(by, key))
 }
 
-// IsUnmatched reports whether the queue has recent jobs, and l applies to none of them.
-func (d Demand) IsUnmatched(l control.Limit) bool { return d.unmatched[scopeKey{l.By, l.Key}] }
+// IsUnmatched reports whether the queue has recent jobs, and a limit or a paused value applies to none of them.
+func (d Demand) IsUnmatched(by control.By, key string) bool { return d.unmatched[scopeKey{by, key}] }
+
+// HasRules reports whether q has a limit or a paused value, without which its demand is zero.
+func HasRules(q control.Queue) bool { return len(q.Limits)+len(q.KeyPauses) > 0 }
 
 // ReadDemand samples the unfinished and completed jobs of a queue, and the job types of its last day. jobs is nil
 // for a broker, where only the types are known.
 func ReadDemand(ctx context.Context, ctl *control.Control, q control.Queue, jobs sqlq.Browser) (d Demand, err error) {
-	if len(q.Limits) == 0 {
+	if !HasRules(q) {
 		return d, nil
 	}
 	d.ready = make(map[scopeKey]int)
@@ -83,10 +86,14 @@ func ReadDemand(ctx context.Context, ctl *control.Control, q control.Queue, jobs
 	}
 	knowsTypes := len(recent) > 0 && !slices.ContainsFunc(history[0].Types, func(t control.TypeCounts) bool { return t.Type == control.OtherTypes })
 	d.unmatched = make(map[scopeKey]bool)
-	for _, l := range q.Limits {
+	var paused control.Queue // a pause selects the same jobs as a limit for its value
+	for _, p := range q.KeyPauses {
+		paused.Limits = append(paused.Limits, control.Limit{By: p.By, Key: p.Key, Concurrency: 1})
+	}
+	for _, l := range slices.Concat(q.Limits, paused.Limits) {
 		d.unmatched[scopeKey{l.By, l.Key}] = isSampled || knowsTypes && l.By == control.ByType
 	}
-	for _, m := range q.Matches(recent...) {
+	for _, m := range slices.Concat(q.Matches(recent...), paused.Matches(recent...)) {
 		delete(d.unmatched, scopeKey{m.Limit.By, m.Limit.Key})
 	}
 	for _, u := range q.Usage { // a key that is in use may be beyond the sample

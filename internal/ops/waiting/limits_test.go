@@ -32,7 +32,7 @@ func TestReadDemand_ReportsOnlyWhatItHasSeen(t *testing.T) {
 		require.NoError(t, err)
 		var unmatched []control.Limit
 		for _, l := range q.Limits {
-			if d.IsUnmatched(l) {
+			if d.IsUnmatched(l.By, l.Key) {
 				unmatched = append(unmatched, l)
 			}
 		}
