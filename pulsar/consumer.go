@@ -122,8 +122,7 @@ var errEncrypted = &settle.RefusedError{
 // unacknowledged.
 var errUnreadable = &settle.RefusedError{
 	Reason: "unreadable message",
-	Err: errors.New("it is corrupt, or unbatched with no body and no properties; have its producer set a body or a property, " +
-		"and consume this message with another client or skip it with pulsar-admin"),
+	Err:    errors.New("it is corrupt; consume it with another client, or skip it with pulsar-admin"),
 }
 
 // lose ends the session and notifies the runtime, once. No delivery can be settled afterwards. It does
@@ -373,7 +372,7 @@ func (c *consumer) Close(ctx context.Context) error {
 }
 
 // shut ends the session and blocks until its resources are released. It waits for pending acks first,
-// because the library never completes an ack that races with its Close.
+// because the library drops an ack that races with its Close.
 func (c *consumer) shut(live bool) {
 	c.shutOnce.Do(func() {
 		if live {
@@ -406,9 +405,6 @@ func (c *consumer) closeNatives() {
 // dropMessages frees the messages of a closed session. After a chunked message, the library keeps its
 // consumer, and therefore the session, reachable for as long as ChunkWait.
 func (c *consumer) dropMessages() {
-	for _, native := range c.natives {
-		clientlib.DropPrefetched(native)
-	}
 	for more := true; more; {
 		select {
 		case <-c.messages:

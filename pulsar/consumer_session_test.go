@@ -2,6 +2,7 @@ package pulsar
 
 import (
 	"context"
+	"errors"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -190,6 +191,18 @@ func TestSession_EndsImmediatelyOnUnload(t *testing.T) {
 	}
 }
 
+// The library fails an ack that is in flight when the broker closes the consumer, as in an unload. The
+// broker has probably applied it, so it counts as sent, like one whose connection was cut.
+func TestAck_InterruptedByTheBrokerCountsAsSent(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	c := open(t, &Subscription{Broker: v.broker(), Topic: v.topic(0, subscriptionName), SubscriptionName: subscriptionName}, newJournal())
+	result := c.parseAckError(client.AckError{client.EarliestMessageID(): errors.New("consumer closed before ack response was received")})
+	assert.Empty(t, result.single)
+	assert.NoError(t, result.all)
+	assert.ErrorIs(t, c.lostErr, errDisconnected)
+}
+
 // RetryAfter holds a message in the process, unacknowledged. It is not redelivered early to any
 // consumer. When the process stops, another consumer receives it immediately.
 func TestRetryAfter_HoldsMessageUntilDueOrStop(t *testing.T) {
@@ -284,8 +297,7 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// Close waits for background acks, because the client library never responds to an ack that races
-// with its own Close.
+// Close waits for background acks, because the client library drops an ack that races with its own Close.
 func TestClose_WaitsForBackgroundAcks(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)

@@ -4,14 +4,49 @@ import (
 	"testing"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/crypto"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
-// The client library cannot decode an unbatched message without a body and properties.
+// falseCompression makes a message claim that its body is compressed.
+type falseCompression struct{ clientlib.MetadataWriter }
+
+func (*falseCompression) Encrypt(_ []string, _ crypto.KeyReader, of crypto.MessageMetadataSupplier, payload []byte) ([]byte, error) {
+	m := clientlib.Metadata(of)
+	m.Set(m.Descriptor().Fields().ByName("compression"), protoreflect.ValueOfEnum(zlibCompression))
+	return payload, nil
+}
+
+const zlibCompression = 2
+
+// sendCorrupt publishes a message that the broker stores, but no client can decode.
+func (v *server) sendCorrupt(topic string) {
+	v.t.Helper()
+	p, err := v.raw.CreateProducer(client.ProducerOptions{
+		Topic: topic, DisableBatching: true, SendTimeout: -1, Encryption: &client.ProducerEncryptionInfo{MessageCrypto: new(falseCompression)},
+	})
+	require.NoError(v.t, err)
+	defer p.Close()
+	_, err = p.Send(testContext(v.t), &client.ProducerMessage{Payload: []byte("not compressed")})
+	require.NoError(v.t, err)
+}
+
+func TestEmptyMessage_OfAnotherClientIsDelivered(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	topic := v.topic(0, subscriptionName)
+	v.sendRaw(topic, &client.ProducerMessage{Payload: []byte{}})
+	v.sendRaw(topic, &client.ProducerMessage{Payload: []byte("later")})
+	c := open(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, newJournal())
+	assert.Empty(t, take(t, c, 1)[0].Body)
+}
+
 func TestUnreadableMessage_StaysAndIsReported(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
@@ -19,7 +54,7 @@ func TestUnreadableMessage_StaysAndIsReported(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.topic(0, subscriptionName)
-			v.sendRaw(topic, &client.ProducerMessage{Payload: []byte{}})
+			v.sendCorrupt(topic)
 			s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: kind}
 			for _, later := range []string{"first session", "second session"} {
 				v.sendRaw(topic, &client.ProducerMessage{Payload: []byte(later)})
@@ -41,7 +76,7 @@ func TestUnreadableMessage_StaysInDeadLetterTopic(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	dead, _ := fullName(v.topic(0, subscriptionName))
-	v.sendRaw(dead, &client.ProducerMessage{Payload: []byte{}})
+	v.sendCorrupt(dead)
 	v.sendRaw(dead, &client.ProducerMessage{Payload: []byte("later")})
 	at, err := v.broker().reach(testContext(t))
 	require.NoError(t, err)

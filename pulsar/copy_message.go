@@ -72,8 +72,8 @@ func baseCopy(d *delivery, extra int) *client.ProducerMessage {
 	return p
 }
 
-// nullIfEmpty replaces an empty payload with a null value. The library treats a received message with
-// an empty payload as corrupt, and does not deliver it.
+// nullIfEmpty replaces an empty payload with a null value. A consumer with a version of the library
+// before v0.22.0 treats an empty payload as corrupt, and does not deliver it.
 func nullIfEmpty(payload []byte) []byte {
 	if len(payload) == 0 {
 		return nil

@@ -23,8 +23,7 @@ import (
 // copiedSchema is a schema that was fetched from a topic. It cannot encode or decode, because the
 // bodies of copies are already encoded.
 type copiedSchema struct {
-	info    client.SchemaInfo
-	version []byte // its version on that topic
+	info client.SchemaInfo
 }
 
 var errEncoded = errors.New("pulsar: the body of a copy is already encoded")
@@ -86,13 +85,12 @@ func (b *Broker) schema(ctx context.Context, topic string, version []byte) (*cop
 	case stored == nil:
 		return nil, nil
 	}
-	found := &copiedSchema{version: stored.Version, info: client.SchemaInfo{
+	found := &copiedSchema{info: client.SchemaInfo{
 		Name: stored.Name, Schema: stored.Definition, Type: client.SchemaType(stored.Type), Properties: stored.Properties,
 	}}
 	if len(version) == 0 {
 		return found, nil
 	}
-	found.version = version
 	b.schemas.mu.Lock()
 	defer b.schemas.mu.Unlock()
 	if b.schemas.known == nil {

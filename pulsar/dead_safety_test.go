@@ -217,13 +217,12 @@ func TestDeadLetters_ReadingCreatesNoSubscriptionOnOtherPartitions(t *testing.T)
 	})
 }
 
-// The client library cannot decode a message without a body and properties, which other clients can.
 func TestDeadLetters_ReadingAcknowledgesNothingOfALiveSubscription(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	full, _ := fullName(topic)
-	v.sendRaw(topic, &client.ProducerMessage{Payload: []byte{}})
+	v.sendCorrupt(topic)
 	v.sendRaw(topic, &client.ProducerMessage{Payload: []byte("copy"), Properties: map[string]string{PropertyFor: string(targetOf("other", full))}})
 	v.sendRaw(topic, &client.ProducerMessage{Payload: []byte("plain")})
 	var log logText

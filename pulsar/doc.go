@@ -101,9 +101,8 @@
 //
 // # Unreadable and rejected messages
 //
-// The client library cannot read a message that is end-to-end encrypted or corrupt, or an unbatched one
-// with no body and no properties. Such a message stays unacknowledged, and the topic keeps its storage
-// until another client consumes it or pulsar-admin skips it.
+// The client library cannot read a message that is end-to-end encrypted or corrupt. Such a message stays
+// unacknowledged, and the topic keeps its storage until another client consumes it or pulsar-admin skips it.
 //
 // A message that a topic's policy rejects, or a cancelled chunked publish, can duplicate other
 // unconfirmed messages. Removing part of a producer batch from a dead-letter topic republishes the

@@ -5,7 +5,7 @@ go 1.27.0
 replace github.com/settlemq/settle => ../
 
 require (
-	github.com/apache/pulsar-client-go v0.21.0
+	github.com/apache/pulsar-client-go v0.22.0
 	github.com/prometheus/client_golang v1.25.0
 	github.com/settlemq/settle v0.0.0-20270109110805-b0374d6a68e7
 	github.com/stretchr/testify v1.12.1
@@ -34,7 +34,7 @@ require (
 	github.com/google/gofuzz v1.2.0 // indirect
 	github.com/google/shlex v0.0.0-20191202100458-e7afc7fbc510 // indirect
 	github.com/google/uuid v1.6.0 // indirect
-	github.com/hamba/avro/v2 v2.29.0 // indirect
+	github.com/iskorotkov/avro/v2 v2.34.0 // indirect
 	github.com/json-iterator/go v1.1.12 // indirect
 	github.com/klauspost/compress v1.20.1 // indirect
 	github.com/kr/text v0.2.0 // indirect

@@ -31,8 +31,8 @@ import (
 //   - Delay becomes the delivery time, and a property by which a [Subscription] never handles the
 //     message early. Another client can receive it one tick of the broker early, 1 s by default, and
 //     receives it immediately on an Exclusive or Failover subscription.
-//   - An empty Body is published as a null value, because the client library cannot read an empty
-//     payload. On a compacted topic, a null value deletes the key.
+//   - An empty Body is published as a null value, because Go clients before v0.22.0 cannot read an
+//     empty payload. On a compacted topic, a null value deletes the key.
 //   - Priority and Unique are rejected.
 //
 // Use [Publisher.Send] for the fields that only Pulsar has.

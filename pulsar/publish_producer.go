@@ -275,15 +275,8 @@ func (s *sender) createIfTopicExists(from client.Client, options client.Producer
 // create creates the library's producer. Each copy carries the schema of its original. If the topic
 // requires the producer to have a schema (schemaValidationEnforced), it gets the topic's latest.
 func (s *sender) create(from client.Client, options client.ProducerOptions) (client.Producer, error) {
-	writer := new(clientlib.MetadataWriter)
-	if !s.seeding && (s.copying || options.Schema != nil) {
-		options.Encryption = &client.ProducerEncryptionInfo{MessageCrypto: writer}
-		if options.Schema != nil {
-			var err error
-			if writer.DefaultVersion, err = s.broker.registerSchema(s.broker.ctx, s.topic(), options.Schema); err != nil {
-				return nil, err
-			}
-		}
+	if s.copying {
+		options.Encryption = &client.ProducerEncryptionInfo{MessageCrypto: new(clientlib.MetadataWriter)}
 	}
 	producer, err := from.CreateProducer(options)
 	if err == nil || !s.copying || !hasServerError(err, wire.IncompatibleSchema, "") {
@@ -294,7 +287,6 @@ func (s *sender) create(from client.Client, options client.ProducerOptions) (cli
 		return nil, errors.Join(err, failed)
 	}
 	options.Schema = schema
-	writer.DefaultVersion = schema.version
 	if producer, err = from.CreateProducer(options); err == nil {
 		s.enforced.Store(true)
 	}

@@ -135,10 +135,6 @@ func (s *sender) send(ctx context.Context, msgs []*client.ProducerMessage) *send
 		by.producer.SendAsync(ctx, m, func(_ client.MessageID, _ *client.ProducerMessage, err error) {
 			by.window.Release(units)
 			if err != nil {
-				if s.isChunked(m) && ctx.Err() != nil {
-					// The library leaks the window slots of the cancelled chunks.
-					s.broker.start(func() { s.discard(by) })
-				}
 				err = s.sendError(explainCancel(ctx, err))
 			}
 			if c.set(i, err) {
@@ -287,11 +283,6 @@ func metaSize(m *client.ProducerMessage) int {
 		size += wire.PropertySize(name, value)
 	}
 	return size
-}
-
-// isChunked reports whether a message is sent in chunks.
-func (s *sender) isChunked(m *client.ProducerMessage) bool {
-	return s.options.EnableChunking && len(m.Payload) > maxChunk
 }
 
 // isMessageError reports whether a send error concerns only its message, not the topic.

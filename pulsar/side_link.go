@@ -88,7 +88,6 @@ func (l *link) close() {
 	l.lose()
 	l.users.Wait()
 	l.Consumer.Close()
-	clientlib.DropPrefetched(l.Consumer)
 }
 
 // AckIDList is like the library's method. Without a response it loses the link and fails every ID with

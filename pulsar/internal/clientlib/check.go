@@ -13,15 +13,14 @@ import (
 // The library version that the workarounds were written for.
 const (
 	modulePath    = "github.com/apache/pulsar-client-go"
-	pinnedVersion = "v0.21.0"
+	pinnedVersion = "v0.22.0"
 	pinHint       = "require " + modulePath + " " + pinnedVersion + " in go.mod"
 )
 
 // The effect of each disabled workaround.
 const (
-	withoutMetadata = "published messages and copies lose their schema version and binary keys"
+	withoutMetadata = "copies lose their schema version and binary keys"
 	withoutPermits  = "redelivered batches can overfill the receiver queue and block the connection"
-	withoutQueues   = "closed consumers keep prefetched messages in memory for up to ChunkWait"
 )
 
 func warnDisabled(logger *slog.Logger, effect string) {
@@ -54,9 +53,6 @@ func CheckConsumer(logger *slog.Logger, consumer client.Consumer) {
 	var first reflect.Value
 	if all := partitionConsumers(consumer); len(all) > 0 {
 		first = all[0]
-	}
-	if prefetchQueue(first).Kind() != reflect.Chan {
-		warnDisabled(logger, withoutQueues)
 	}
 	if permitsOf(first) == nil {
 		warnDisabled(logger, withoutPermits)

@@ -33,7 +33,7 @@ func TestLibrary_MatchesSource(t *testing.T) {
 		return err
 	}))
 	for _, text := range []string{
-		serverErrorPrefix, ackErrorPrefix, connectionClosed, connectionError, tooLarge, timedOut,
+		serverErrorPrefix, ackErrorPrefix, connectionClosed, closedDuringAck, closedDuringOpen, connectionError, tooLarge, timedOut,
 		sendErrorFormat, discardedLine, consumerClosedLine, dialFailedLine, handshakeFailedLine, connectRefusedFormat,
 		`"` + consumerField + `":`, `"` + topicField + `":`, `"` + hostField + `":`, `"` + messageField + `":`, metadataField + " *pb.MessageMetadata",
 	} {
@@ -50,7 +50,7 @@ func TestCheck_WarnsAboutOtherInternals(t *testing.T) {
 	build := &debug.BuildInfo{Deps: []*debug.Module{{Path: modulePath, Version: "v0.99.0"}}}
 	checkBuild(logger, build, new(struct{ crypto.MessageMetadataSupplier }))
 	CheckConsumer(logger, new(struct{ client.Consumer }))
-	for _, want := range []string{"version=v0.99.0", withoutMetadata, withoutPermits, withoutQueues, pinHint} {
+	for _, want := range []string{"version=v0.99.0", withoutMetadata, withoutPermits, pinHint} {
 		assert.Contains(t, log.String(), want)
 	}
 }

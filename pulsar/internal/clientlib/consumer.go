@@ -24,20 +24,6 @@ func MarkAcked(id client.MessageID) bool {
 	return ok && tracked.Ack() == nil
 }
 
-// DropPrefetched empties the receiver queues of a closed consumer.
-//
-// Client gap: each chunked message leaves a goroutine that references its consumer until
-// ExpireTimeOfIncompleteChunk, and with it every prefetched body. Delete this when Close ends those
-// goroutines or empties the queues.
-func DropPrefetched(consumer client.Consumer) {
-	for _, partition := range partitionConsumers(consumer) {
-		queue := prefetchQueue(partition)
-		for more := queue.Kind() == reflect.Chan; more; {
-			_, more = queue.TryRecv()
-		}
-	}
-}
-
 // partitionConsumers returns the library's internal consumer of each partition.
 func partitionConsumers(consumer client.Consumer) (all []reflect.Value) {
 	stored, ok := pointerTo(fieldAt(reflect.ValueOf(consumer), "consumers")).(*atomic.Value)
@@ -49,10 +35,6 @@ func partitionConsumers(consumer client.Consumer) (all []reflect.Value) {
 		all = append(all, slice.Index(i))
 	}
 	return all
-}
-
-func prefetchQueue(partition reflect.Value) reflect.Value {
-	return valueOf(fieldAt(partition, "queueCh"))
 }
 
 // permits counts the messages that a partition consumer will request next.

@@ -20,13 +20,10 @@
 //     is slower).
 //   - A nack with any ID is sent to the partition that the ID names (consumer_failover.go;
 //     TestFailover_WrongInactiveNoticeEndsSession).
-//   - An ack that races with Close never returns (consumer.go; TestClose_WaitsForBackgroundAcks).
-//   - Chunks whose context ended keep their slots in the send window (publish_send.go;
-//     TestChunks_ReleaseWindowAfterTimeout).
+//   - An ack that races with Close is dropped (consumer.go; TestClose_WaitsForBackgroundAcks).
 //   - One oversized message fails its whole batch (publish_send.go;
 //     TestPublish_OversizedMessageDoesNotFailBatch).
-//   - An empty payload is discarded as corrupt, but a null value is delivered (copy_message.go;
-//     TestPublisher_EmptyMessageIsDelivered).
+//   - A null value is delivered (copy_message.go; TestPublisher_EmptyMessageIsDelivered).
 //   - The broker ignores the ack of an unreadable message whose ID the logger has replaced
 //     (subscription_open.go; TestUnreadableMessage_StaysAndIsReported).
 //   - By default an encrypted message is redelivered indefinitely (subscription_open.go;

@@ -2,6 +2,7 @@ package clientlib
 
 import (
 	"errors"
+	"slices"
 	"strings"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
@@ -20,6 +21,10 @@ const (
 	connectionError   = "connection error"       // no connection was made; only the log says why
 	tooLarge          = "exceeds MaxMessageSize" // a message or batch, with its properties
 	timedOut          = "timed out"
+
+	// The whole error if the broker closed the consumer or producer before the response.
+	closedDuringAck  = "consumer closed before ack response was received"
+	closedDuringOpen = "broker closed resource during connection"
 )
 
 // ServerErrors returns the broker responses in an error tree. Only the leaves are read, because
@@ -69,5 +74,8 @@ func IsInvalidMessage(err error) bool {
 // IsAckResponse reports whether the error of an ack is a response from the broker.
 func IsAckResponse(err error) bool { return strings.HasPrefix(err.Error(), ackErrorPrefix) }
 
-// IsConnectionClosed reports whether the connection broke before the response arrived.
-func IsConnectionClosed(err error) bool { return err.Error() == connectionClosed }
+// IsConnectionClosed reports whether the connection broke, or the broker closed the consumer or producer,
+// before the response arrived.
+func IsConnectionClosed(err error) bool {
+	return slices.Contains([]string{connectionClosed, closedDuringAck, closedDuringOpen}, err.Error())
+}

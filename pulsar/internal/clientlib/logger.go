@@ -77,8 +77,8 @@ func NewLogger(to *slog.Logger, redact func(string) string) *Logger {
 // does when that is unloaded. Call it before subscribing, and [Logger.UnwatchConsumer] afterwards.
 //
 // Client gap: the library handles that event only while the consumer is idle, and a consumer that waits
-// for an ack response is busy for the whole operation timeout. Delete this when pending requests fail
-// as soon as the consumer is closed.
+// for the response to a request other than an ack is busy for the whole operation timeout. Delete this
+// when all pending requests fail as soon as the consumer is closed.
 func (l *Logger) WatchConsumer(name string, closed func(topic string)) {
 	l.shared.mu.Lock()
 	defer l.shared.mu.Unlock()

@@ -25,12 +25,9 @@ const metadataField = "messageMetadata"
 // MetadataWriter sets the schema version and the binary key flag of outgoing messages. It is a
 // MessageCrypto that encrypts nothing: that is the only hook that sees the metadata before it is sent.
 //
-// Client gap: the library omits the schema version from unbatched messages, and has no binary keys.
-// Delete this when ProducerMessage can set both.
-type MetadataWriter struct {
-	// DefaultVersion is the schema version of messages without a SchemaVersionProperty. It may be nil.
-	DefaultVersion []byte
-}
+// Client gap: the library cannot send a given schema version, and has no binary keys. Delete this when
+// ProducerMessage can set both.
+type MetadataWriter struct{}
 
 // AddPublicKeyCipher does nothing.
 func (*MetadataWriter) AddPublicKeyCipher([]string, crypto.KeyReader) error { return nil }
@@ -44,13 +41,12 @@ func (*MetadataWriter) Decrypt(_ crypto.MessageMetadataSupplier, payload []byte,
 }
 
 // Encrypt edits the metadata and returns the payload unchanged. It is called once per chunk.
-func (w *MetadataWriter) Encrypt(_ []string, _ crypto.KeyReader, supplier crypto.MessageMetadataSupplier, payload []byte) ([]byte, error) {
+func (*MetadataWriter) Encrypt(_ []string, _ crypto.KeyReader, supplier crypto.MessageMetadataSupplier, payload []byte) ([]byte, error) {
 	m := Metadata(supplier)
 	if m == nil {
 		return payload, nil
 	}
 	fields := m.Descriptor().Fields()
-	versionField := fields.ByName("schema_version")
 	properties := m.Mutable(fields.ByName("properties")).List()
 	kept := 0
 	for i := range properties.Len() {
@@ -59,7 +55,7 @@ func (w *MetadataWriter) Encrypt(_ []string, _ crypto.KeyReader, supplier crypto
 		switch pair.Get(pairFields.ByName("key")).String() {
 		case SchemaVersionProperty:
 			if version, err := hex.DecodeString(pair.Get(pairFields.ByName("value")).String()); err == nil {
-				m.Set(versionField, protoreflect.ValueOfBytes(version))
+				m.Set(fields.ByName("schema_version"), protoreflect.ValueOfBytes(version))
 			}
 		case BinaryKeyProperty:
 			m.Set(fields.ByName("partition_key_b64_encoded"), protoreflect.ValueOfBool(true))
@@ -71,9 +67,6 @@ func (w *MetadataWriter) Encrypt(_ []string, _ crypto.KeyReader, supplier crypto
 		}
 	}
 	properties.Truncate(kept)
-	if w.DefaultVersion != nil && !m.Has(versionField) {
-		m.Set(versionField, protoreflect.ValueOfBytes(w.DefaultVersion))
-	}
 	return payload, nil
 }
 

@@ -87,7 +87,6 @@ type Schema struct {
 	Definition string
 	Type       int
 	Properties map[string]string
-	Version    []byte
 }
 
 // Schema returns the given version of a topic's schema, or the latest if version is empty. It returns
@@ -99,7 +98,7 @@ func (c *Conn) Schema(topic string, version []byte) (*Schema, error) {
 	const (
 		requestField, topicField, wantedField = 1, 2, 3
 
-		codeField, messageField, schemaField, versionField   = 2, 3, 4, 5
+		codeField, messageField, schemaField                 = 2, 3, 4
 		nameField, definitionField, typeField, propertyField = 1, 3, 4, 5
 		keyField, valueField                                 = 1, 2
 	)
@@ -125,7 +124,6 @@ func (c *Conn) Schema(topic string, version []byte) (*Schema, error) {
 		Name:       schema.text(nameField),
 		Definition: schema.text(definitionField),
 		Type:       int(schema.Varint(typeField)),
-		Version:    response.Bytes(versionField),
 	}
 	for _, data := range schema.repeated(propertyField) {
 		property, err := Decode(data)
