@@ -74,7 +74,7 @@ BASE ?= main
 COUNT ?= 20
 
 # The last release, for make compat, compare-relay, bench-against and explore ROLLING=1.
-RELEASE ?= 4aa82902
+RELEASE ?= 57e1acda
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka redis
 ROUNDS ?= 5
