@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/internal/ops/triage"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -102,4 +103,42 @@ func openLine(t *testing.T, kind string, line *sqltest.ClockLine) control.DB {
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	return db
+}
+
+// The release paused a key, a job type and a header value. It enqueued a job with each, and then one with none.
+func TestReleasedControl_KeepsPausedValues(t *testing.T) {
+	eachWorkflowsFixture(t, func(t *testing.T, f fixture) {
+		a := f.app()
+		name := control.NameOf(a.Queue("tenants", 1))
+		queue, err := a.Control.Queue(t.Context(), name)
+		require.NoError(t, err)
+		require.Equal(t, []control.KeyPause{
+			{By: control.ByHeader("region"), Key: "eu", Until: time.Date(2126, 1, 2, 0, 0, 0, 0, time.UTC).Local()},
+			{By: control.ByKey, Key: tenant},
+			{By: control.ByType, Key: "export"},
+		}, queue.KeyPauses)
+
+		ran := make(chan string, 4)
+		for _, jobType := range []*job.Type[string]{task, job.Define[string]("export")} {
+			jobType.Work(a.Router, func(_ context.Context, argument string, _ *settle.Delivery) error {
+				ran <- argument
+				return nil
+			})
+		}
+		next := func() string {
+			select {
+			case argument := <-ran:
+				return argument
+			case <-time.After(sqltest.Deadline):
+				return "no job"
+			}
+		}
+		stop := start(t, a.Run)
+		defer stop()
+		require.Equal(t, "free", next())
+		for _, p := range queue.KeyPauses {
+			require.NoError(t, a.Control.ResumeKey(t.Context(), name, p.By, p.Key))
+		}
+		assert.ElementsMatch(t, []string{"key", "type", "header"}, []string{next(), next(), next()})
+	})
 }

@@ -19,7 +19,7 @@ build() {
     # The current versions of the dependencies are already in the build cache.
     git -C ../../.. archive HEAD '*go.mod' '*go.sum' go.work go.work.sum | tar -x -C "$tree"
   fi
-  [[ $program == writer || $program == appwriter || $program == stepwriter ]] || cp rabbit_export.go "$tree/rabbit"
+  [[ $program == writer || $program == appwriter || $program == stepwriter || $program == workflowwriter ]] || cp rabbit_export.go "$tree/rabbit"
   mkdir -p "$tree/$program"
   cp "$@" "$tree/$program"
   go -C "$tree/$program" build -o "$program" .
@@ -78,6 +78,13 @@ for kind in "${!dsn[@]}"; do
   [[ ! -e $file ]] || continue
   build 4aa82902 stepwriter stepwriter/steps.go appwriter/main.go writer/dump.go
   write_tables "$file" 4aa82902 stepwriter "$kind"
+done
+
+for kind in "${!dsn[@]}"; do
+  file=workflows-57e1acda-$kind.sql
+  [[ ! -e $file ]] || continue
+  build 57e1acda workflowwriter workflowwriter/*.go appwriter/main.go writer/dump.go
+  write_tables "$file" 57e1acda workflowwriter "$kind"
 done
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,

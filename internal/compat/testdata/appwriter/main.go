@@ -22,6 +22,8 @@ const home = "settle_app_fixture"
 var (
 	ctx    = context.Background()
 	tables []string // all that the app has created
+
+	afterDump = func() {}
 )
 
 func check(err error) {
@@ -64,4 +66,5 @@ func main() {
 	}
 	check(rows.Err())
 	dump(must(sql.Open(driver, dsn)), driver)
+	afterDump()
 }
