@@ -52,7 +52,7 @@ func TestResume_RunsOnlyFailedChildrenAgain(t *testing.T) {
 		f.define("bad", fails)
 		id := f.enqueue("root", calls([]string{"middle"}))
 		f.start()
-		assert.Contains(t, f.until(id, endedAs(sqlq.FinalDead)).Cause, "1 of 2 child jobs failed")
+		assert.Contains(t, f.until(id, endedAs(sqlq.FinalDead)).Cause, "1 of 1 child jobs failed")
 		assert.ErrorIs(t, f.other.Resume(t.Context(), id), sqlq.ErrNotFound)
 
 		require.NoError(t, f.main.Resume(t.Context(), id))

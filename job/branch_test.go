@@ -95,25 +95,22 @@ func TestWait_StopsItsBranchWhateverItReturns(t *testing.T) {
 		cancel()
 		return sleepsADay(ctx)
 	}
-	const failed, postponed = "job waits despite a failed step", "step postponed"
+	const postponed = "step postponed"
 	for name, c := range map[string]struct {
 		work    branch
 		warning string
 	}{
-		"wrapped":                {mapError(sleepsADay, settle.Permanent), ""},
-		"replaced":               {renamed, ""},
-		"replaced by a snooze":   {replaced(sleepsADay, job.Snooze(0)), ""},
-		"replaced in a step":     {inStep("outer", renamed), ""},
-		"dropped in a loop":      {inLoop("outer", replaced(sleepsADay, nil)), ""},
-		"dropped in Parallel":    {inParallel(replaced(sleepsADay, nil)), ""},
-		"replaced in Parallel":   {inParallel(renamed, charges(time.Second, nil)), ""},
-		"cancelled context":      {replaced(cancelled, nil), ""},
-		"after a retried step":   {inTurn(inTurn(optional, charges(0, nil)), sleepsADay), ""},
-		"after an ignored step":  {inTurn(optional, sleepsADay), failed},
-		"after a failed step":    {inTurn(charges(0, errDeclined), sleepsADay), failed},
-		"ignored failure beside": {replaced(inParallel(sleepsADay, charges(0, errDeclined)), nil), failed},
-		"before a step":          {inTurn(sleepsADay, charges(0, errDeclined)), postponed},
-		"before a goroutine":     {onGoroutines(sleepsADay, after(time.Second, charges(0, errDeclined))), postponed},
+		"wrapped":              {mapError(sleepsADay, settle.Permanent), ""},
+		"replaced":             {renamed, ""},
+		"replaced by a snooze": {replaced(sleepsADay, job.Snooze(0)), ""},
+		"replaced in a step":   {inStep("outer", renamed), ""},
+		"dropped in a loop":    {inLoop("outer", replaced(sleepsADay, nil)), ""},
+		"dropped in Parallel":  {inParallel(replaced(sleepsADay, nil)), ""},
+		"replaced in Parallel": {inParallel(renamed, charges(time.Second, nil)), ""},
+		"cancelled context":    {replaced(cancelled, nil), ""},
+		"after a retried step": {inTurn(inTurn(optional, charges(0, nil)), sleepsADay), ""},
+		"before a step":        {inTurn(sleepsADay, charges(0, errDeclined)), postponed},
+		"before a goroutine":   {onGoroutines(sleepsADay, after(time.Second, charges(0, errDeclined))), postponed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			logged := captureLog(t)
@@ -253,7 +250,7 @@ func TestWait_SurvivesTheEndOfTheRun(t *testing.T) {
 		}
 		assert.Equal(t, settle.Snooze(24*time.Hour), runnerIn(t, abortedAfter(0), replaced(sleepsADay, nil)).Run())
 		o := runnerIn(t, abortedAfter(time.Second), replaced(inTurn(charges(time.Hour, nil), sleepsADay), nil)).Run()
-		assert.Equal(t, settle.Snooze(0), o, "the aborted step does not wait for the sleep")
+		assert.ErrorContains(t, o.Cause(), "request aborted", "the aborted step does not wait for the sleep")
 		<-time.After(time.Minute) // for the timers of the stores
 	})
 }

@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -27,15 +28,16 @@ type Child[T, R any] struct {
 }
 
 // ChildError reports that child jobs have ended without a result. It is marked with [settle.Permanent], and wraps
-// the error of the first of them.
+// the error of the first of them. Its text has only that child's id and state, so erasing the child erases its error.
 type ChildError struct {
 	// Failed counts those children, and Total all children of the call.
 	Failed, Total int
 	first         error
+	summary       string // of the first
 }
 
 func (e *ChildError) Error() string {
-	return fmt.Sprintf("%d of %d child jobs failed: %v", e.Failed, e.Total, e.first)
+	return fmt.Sprintf("%d of %d child jobs failed: %s", e.Failed, e.Total, e.summary)
 }
 
 func (e *ChildError) Unwrap() error { return e.first }
@@ -45,22 +47,22 @@ func (e *ChildError) Unwrap() error { return e.first }
 // [Router.Use], and the job must be in the table of an app; otherwise the error is permanent.
 //
 // The children are enqueued once, with the arguments of the first call. They go to the parent's queue unless [To]
-// names another queue of the table. They inherit the parent's headers and key, except the key of a FIFO queue. More
-// than 10,000 children, an [ID] and a unique option are permanent errors.
+// names another queue of the table. They inherit the parent's priority, headers and key, except the key of a FIFO
+// queue. More than 10,000 children, an [ID] and a unique option are permanent errors.
 //
-// If a child has failed or was deleted, Map returns all children together with a [*ChildError]. That error is not
-// stored: after the parent is resumed or redriven, Map runs each failed child again, unless it has one attempt.
-// Cancelling the parent cancels its children, and deleting it with DeleteJobs deletes them.
+// If a child has failed or was deleted, Map returns all children together with a [*ChildError]. If the handler
+// returns that error, a resume or a redrive of the parent runs the failed children again, unless they have used
+// their only attempt. If the handler goes on instead, the outcome is final: it is stored before the next step starts,
+// the failed children never run again, and every later run gets the same children.
+//
+// Cancelling the parent cancels its descendants, and deleting it deletes them.
 func (t *Returning[T, R]) Map(ctx context.Context, name string, args []T, options ...Option) ([]Child[T, R], error) {
-	return mapChildren[T, R](ctx, t.Type, name, args, options)
+	return mapChildren[T, R](ctx, t.Type, name, args, options, false)
 }
 
 // Call is like [Returning.Map] for one child, and returns its result.
 func (t *Returning[T, R]) Call(ctx context.Context, name string, args T, options ...Option) (result R, err error) {
-	children, err := t.Map(ctx, name, []T{args}, options...)
-	if err == nil && len(children) != 1 {
-		err = stepError(name, settle.Permanent(fmt.Errorf("%w: it has %d children, not one; rename the step", ErrStepChanged, len(children))))
-	}
+	children, err := mapChildren[T, R](ctx, t.Type, name, []T{args}, options, true)
 	if err != nil {
 		return result, err
 	}
@@ -69,7 +71,7 @@ func (t *Returning[T, R]) Call(ctx context.Context, name string, args T, options
 
 // Map is [Returning.Map] for a type without a result.
 func (t *Type[T]) Map(ctx context.Context, name string, args []T, options ...Option) ([]Child[T, struct{}], error) {
-	return mapChildren[T, struct{}](ctx, t, name, args, options)
+	return mapChildren[T, struct{}](ctx, t, name, args, options, false)
 }
 
 // Call is [Returning.Call] for a type without a result.
@@ -82,29 +84,38 @@ func (t *Type[T]) key() awaitableKey { return awaitableKey{name: t.name} }
 
 func (t *Type[T]) serve(host workflow.Host) { host.UseChildren() }
 
-func mapChildren[T, R any](ctx context.Context, t *Type[T], name string, args []T, options []Option) (children []Child[T, R], err error) {
-	var failure error
+// mapChildren runs a call. isOne reports that the caller expects exactly one child.
+func mapChildren[T, R any](ctx context.Context, t *Type[T], name string, args []T, options []Option, isOne bool) (children []Child[T, R], err error) {
+	var failure *ChildError
 	err = wait(ctx, name, steplog.Children, func(ctx context.Context, c *stepCall) error {
 		job, err := c.stepper.execution.workflowFor(t)
-		if err != nil {
+		switch {
+		case err != nil:
 			return err
-		}
-		if len(args) > workflow.MaxChildren {
+		case len(args) > workflow.MaxChildren:
 			return settle.Permanent(fmt.Errorf("%d children exceed the limit of %d; give each child a part of the work", len(args), workflow.MaxChildren))
-		}
-		if c.entry.At.IsZero() {
+		case c.Entry.At.IsZero():
 			msgs, err := t.childMessages(c.stepper.execution.delivery, job, args, options)
 			if err != nil {
 				return err
 			}
 			return c.startChildren(ctx, job, msgs)
+		case isOne && c.Entry.Count != 1:
+			return settle.Permanent(fmt.Errorf("%w: it has %d children, not one; rename the step", ErrStepChanged, c.Entry.Count))
 		}
-		stored, err := c.awaitChildren(ctx, job)
-		if err != nil {
-			return err
+		// A publish middleware may have changed the stored bodies, so they are decoded only if the arguments differ.
+		sameArgs := len(args) == c.Entry.Count && c.Entry.Digest == digest(len(args), func(i int) []byte {
+			body, _ := t.encode(args[i]) // the first call has encoded all its arguments, so this one differs
+			return body
+		})
+		if !sameArgs {
+			args = nil
 		}
-		children, failure = childrenOf[T, R](t, c.entry, args, stored)
-		return nil
+		ended, err := c.outcomeOf(ctx, job, !sameArgs)
+		if err == nil {
+			children, failure, err = childrenOf[T, R](t, args, ended)
+		}
+		return err
 	})
 	if failure != nil {
 		err = stepError(name, settle.Permanent(failure))
@@ -117,7 +128,7 @@ func (t *Type[T]) childMessages(parent *settle.Delivery, job workflow.Job, args 
 	msgs := make([]settle.Message, len(args))
 	now := time.Now()
 	for i := range args {
-		m, err := t.message(args[i], now, options)
+		m, err := t.messageWith(workflow.InheritedPriority, args[i], now, options)
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("args[%d]: %w", i, err)
@@ -150,64 +161,46 @@ func digest(count int, body func(i int) []byte) string {
 	return fmt.Sprintf("%.12x", h.Sum(nil))
 }
 
-// childrenOf returns the children of a finished call in their order. A failed child gives a *ChildError.
-func childrenOf[T, R any](t *Type[T], entry steplog.Entry, args []T, stored []workflow.Child) ([]Child[T, R], error) {
-	// A publish middleware may have changed the stored bodies, so they are decoded only if the arguments differ.
-	sameArgs := len(args) == entry.Count && entry.Digest == digest(len(args), func(i int) []byte {
-		body, _ := t.encode(args[i]) // the first call has encoded all its arguments, so this one differs
-		return body
-	})
-	children := make([]Child[T, R], entry.Count)
-	for i := range children {
-		children[i].Err = errChildDeleted
-		if sameArgs {
-			children[i].Args = args[i]
-		}
-	}
-	for _, s := range stored {
-		i, err := strconv.Atoi(s.Message.Headers.Get(workflow.ChildHeader))
-		if err != nil || i < 0 || i >= len(children) {
-			continue // a handler has added it to the batch
-		}
+// childrenOf decodes the children of a call that is over. args is nil if the stored arguments apply. failure is nil
+// if all children have succeeded.
+func childrenOf[T, R any](t *Type[T], args []T, ended []steplog.Child) (children []Child[T, R], failure *ChildError, err error) {
+	children = make([]Child[T, R], len(ended))
+	for i, stored := range ended {
 		child := &children[i]
-		child.ID = s.ID
-		child.Result, child.Err = resultOf[R](s)
-		if sameArgs {
-			continue
+		child.ID = stored.ID
+		if args != nil {
+			child.Args = args[i]
+		} else if stored.ID != "" {
+			if child.Args, err = t.Decode(&settle.Delivery{Body: stored.Args, ContentEncoding: stored.Encoding}); err != nil {
+				return nil, nil, fmt.Errorf("%w: the arguments differ from those of the first call, and %w", ErrStepChanged, err)
+			}
 		}
-		if child.Args, err = t.Decode(&settle.Delivery{Body: s.Message.Body, ContentEncoding: s.Message.ContentEncoding}); err != nil {
-			return nil, fmt.Errorf("%w: the arguments differ from those of the first call, and %w", ErrStepChanged, err)
+		var summary string
+		switch state := sqlq.FinalState(stored.State); {
+		case stored.ID == "":
+			child.Err = errChildDeleted
+		case state == "":
+			child.Err = fmt.Errorf("job %s: %w: its final state is unknown", stored.ID, ErrNoRecord)
+		case state != sqlq.FinalSucceeded:
+			child.Err = fmt.Errorf("job %s: %w", stored.ID, &EndedError{State: state, Cause: stored.Cause})
+			summary = fmt.Sprintf("job %s ended as %s", stored.ID, state)
+		default:
+			// A result that does not decode is no failure of the child, because a fix of the code would undo it.
+			if child.Result, err = decodeResult[R](stored.Result); errors.Is(err, ErrNoResult) {
+				child.Err = fmt.Errorf("job %s: %w", stored.ID, err)
+			} else if err != nil {
+				return nil, nil, settle.Permanent(fmt.Errorf("%w: child job %s has succeeded, but %w; restore the type of its result", ErrStepChanged, stored.ID, err))
+			}
 		}
-	}
-	failure := &ChildError{Total: len(children)}
-	for _, child := range children {
 		if child.Err == nil {
 			continue
 		}
-		if failure.Failed++; failure.first == nil {
-			failure.first = child.Err
+		if failure == nil {
+			failure = &ChildError{Total: len(ended), first: child.Err, summary: cmp.Or(summary, child.Err.Error())}
 		}
+		failure.Failed++
 	}
-	if failure.Failed > 0 {
-		return children, failure
-	}
-	return children, nil
+	return children, failure, nil
 }
 
 var errChildDeleted = fmt.Errorf("%w: the child job was deleted, or moved to a dead-letter table", sqlq.ErrNotFound)
-
-// resultOf returns the result of a child that has ended.
-func resultOf[R any](child workflow.Child) (result R, err error) {
-	switch child.Final {
-	case sqlq.FinalSucceeded:
-		result, err = decodeResult[R](child.Result)
-	case "":
-		err = fmt.Errorf("%w: its final state is unknown", ErrNoRecord)
-	default:
-		err = &EndedError{State: child.Final, Cause: child.Cause}
-	}
-	if err != nil {
-		err = fmt.Errorf("job %s: %w", child.ID, err)
-	}
-	return result, err
-}

@@ -99,8 +99,13 @@ func (t *Type[T]) Message(args T, options ...Option) (m settle.Message, err erro
 }
 
 // message builds a job that is due at from, unless an option delays it.
-func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Message, err error) {
-	m = settle.Message{Type: t.name, ContentType: t.contentType}
+func (t *Type[T]) message(args T, from time.Time, options []Option) (settle.Message, error) {
+	return t.messageWith(0, args, from, options)
+}
+
+// messageWith is like message for a job that has the given priority, unless an option sets one.
+func (t *Type[T]) messageWith(priority int, args T, from time.Time, options []Option) (m settle.Message, err error) {
+	m = settle.Message{Type: t.name, ContentType: t.contentType, Priority: priority}
 	if m.Body, err = t.encode(args); err != nil && !hook.IsSampleTime(from) { // a sample's zero T may be invalid
 		return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: cannot encode %T: %w", t.name, args, err))
 	}

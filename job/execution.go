@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/workflow"
 )
 
 var (
@@ -19,7 +20,7 @@ var (
 	// Only queue tables such as [sqlq.Jobs] keep one. It matches [errors.ErrUnsupported].
 	ErrNoRecord = fmt.Errorf("the job has no record (%w)", errors.ErrUnsupported)
 
-	// ErrTooLarge reports that a result, or all steps of a job together, exceed 1 MiB of JSON.
+	// ErrTooLarge reports that a result or a step exceeds 1 MiB of JSON, or that a job has too many steps.
 	ErrTooLarge = record.ErrTooLarge
 )
 
@@ -69,53 +70,76 @@ func recorded(ctx context.Context, router *Router, p *policy, inTx bool, d *sett
 		return handle(ctx, d)
 	}
 	x := &execution{Context: ctx, router: router, policy: p, inTx: inTx, delivery: d, native: d.Native}
+	defer x.noteProgress() // also after a panic
 	return x.outcome(handle(x, d))
 }
 
-// outcome returns o, unless the handler's branch has stopped at a wait, or the handler has misused its steps.
-func (x *execution) outcome(o settle.Outcome) settle.Outcome {
+// progressed reports whether the run counts as attempt 1, because it has stored a new result.
+func (x *execution) progressed() bool {
 	s := x.steps.Load()
-	if s == nil || !s.loaded.Load() {
-		return x.boundSnooze(o, false)
-	}
-	s.mu.Lock()
-	fatal := s.fatal
-	stopped := s.root.stopped
-	hasSteps := s.column.HasSteps()
-	s.mu.Unlock()
-	failure := failureIn(cmp.Or(x.returned, o.Cause()))
-	switch {
-	case fatal != nil:
-		return settle.DeadLetter(fatal)
-	case stopped == nil:
-		return x.boundSnooze(o, hasSteps)
-	case failure == nil:
-		return s.waitOutcome()
-	case o.Action() == settle.ActionSnooze: // the handler has joined the failure with the error of a wait
-		return x.policy.errorOutcome(x.delivery, failure)
-	}
-	return o
+	return s != nil && !x.startsOnce && s.Progressed()
 }
 
-// waitOutcome returns the outcome of a job that waits, and logs the work that this postpones.
-func (s *stepper) waitOutcome() settle.Outcome {
-	s.mu.Lock()
-	wake := s.wake
-	failed := s.failed
-	postponed := s.postponed
-	if s.cutShort { // the next worker repeats the step that a shutdown has aborted
-		wake, failed = time.Now(), nil
+func (x *execution) noteProgress() {
+	if x.progressed() {
+		record.NoteProgress(x.native)
 	}
-	s.mu.Unlock()
-	if failed != nil {
-		s.execution.delivery.Logger().Warn("job waits despite a failed step", "error", failed.err, "until", wake,
-			"hint", "the step runs again when the job continues; to fail the job, return the step's error")
+}
+
+// attempt returns the number of d's attempt since its job's last progress. x may be nil, or that of another job.
+func (x *execution) attempt(d *settle.Delivery) int {
+	if x != nil && x.delivery == d && x.progressed() {
+		return 1
 	}
-	if postponed != "" && time.Until(wake) > 0 {
-		s.execution.warnOnce("step postponed until a wait is over", "step", postponed,
-			"hint", "return the error of the wait; to run the step during the wait, use job.Parallel")
+	return d.Attempt
+}
+
+// outcome returns o, unless the handler's branch has stopped, or the handler has misused its steps.
+func (x *execution) outcome(o settle.Outcome) settle.Outcome {
+	s := x.steps.Load()
+	if s == nil {
+		return x.boundSnooze(o, false)
 	}
-	return settle.Snooze(max(time.Until(wake), 0))
+	completes := o.Action() == settle.ActionAck || o.Action() == settle.ActionEvent || o.Action() == settle.ActionDrop
+	v := s.Close(x.errorOf(o), completes)
+	var err error
+	if !v.Change.IsEmpty() {
+		err = s.store(x, v.Change)
+	}
+	switch {
+	case errors.Is(v.Fatal, steplog.ErrNewerFormat):
+		return x.router.unknown.awaitNewerWorker(x.delivery, x.router.UnknownGrace, v.Fatal)
+	case v.Fatal != nil:
+		return settle.DeadLetter(v.Fatal)
+	case errors.Is(err, workflow.ErrChildRevived):
+		return settle.Snooze(0)
+	case err != nil:
+		return x.policy.errorOutcome(x, x.delivery, fmt.Errorf("job: the end of its run: %w", err))
+	case v.Wait != nil:
+		if v.Postponed != "" && time.Until(v.Wait.Until) > 0 {
+			x.warnOnce("step postponed until a wait is over", "step", v.Postponed,
+				"hint", "return the error of the wait; to run the step during the wait, use job.Parallel")
+		}
+		return settle.Snooze(max(time.Until(v.Wait.Until), 0))
+	case v.Err != nil:
+		x.returned = v.Err
+		o = x.policy.errorOutcome(x, x.delivery, v.Err)
+	}
+	if step, ok := errors.AsType[*delayedError](o.Cause()); ok && o.Action() == settle.ActionRetry {
+		return settle.RetryAfter(step.delay, o.Cause())
+	}
+	return x.boundSnooze(o, s.HasSteps())
+}
+
+// errorOf returns the error that a handler with the outcome o has returned, or would have.
+func (x *execution) errorOf(o settle.Outcome) error {
+	switch o.Action() {
+	case settle.ActionAck, settle.ActionEvent:
+		return nil
+	case settle.ActionSnooze:
+		return cmp.Or(x.returned, Snooze(o.Delay()))
+	}
+	return cmp.Or(x.returned, o.Cause(), settle.ErrNoOutcome)
 }
 
 // warnOnce logs a mistake in a handler's code once per router and job type.
@@ -123,11 +147,6 @@ func (x *execution) warnOnce(message string, attrs ...any) {
 	if _, warned := x.router.warned.LoadOrStore([2]string{x.policy.name, message}, nil); !warned {
 		x.delivery.Logger().Warn(message, attrs...)
 	}
-}
-
-// run identifies this run among those of its job.
-func (x *execution) run() steplog.Run {
-	return steplog.Run{Attempt: x.delivery.Attempt, Snoozes: x.delivery.Snoozes}
 }
 
 // boundSnooze returns o, or a dead letter if o snoozes a job with a stored step past its expiry. The

@@ -47,7 +47,8 @@
 // # Workflows
 //
 // [Step], [StepTx] and [Loop] store the parts of a handler that have finished, so that they are not
-// repeated when the handler runs again. A job waits without a worker: for a time with [Sleep], for a
+// repeated when the handler runs again. [Try] also stores a final failure, so that the handler can compensate for it.
+// A job waits without a worker: for a time with [Sleep], for a
 // [Signal], and for child jobs with [Type.Call] and [Type.Map]. [Parallel] runs several of these concurrently.
 //
 // # Deploys
@@ -60,7 +61,7 @@
 // # Terms in the source code
 //
 // The turn is the lock that lets one goroutine of a handler at a time read or write the job's stored
-// steps. branch.go defines branches and waits.
+// steps. Package internal/workflow/history defines branches and waits.
 package job
 
 import (
@@ -154,7 +155,7 @@ func (t *Type[T]) Decode(d *settle.Delivery) (T, error) {
 	return v, err
 }
 
-// Setting configures a job type; see [Define].
+// Setting configures a job type; see [Define]. [MaxAttempts], [Timeout] and [Backoff] also configure a [Step].
 type Setting func(*policy)
 
 // policy is the part of a Type that does not depend on its arguments.

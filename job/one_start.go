@@ -1,8 +1,6 @@
 package job
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"maps"
 
@@ -44,25 +42,8 @@ func (p *policy) markOneAttempt(m *settle.Message) {
 // stopOutcome returns the outcome of a job that starts only once. If a cancellation has reached a step, the
 // job continues only if no step's function has to run twice.
 func (x *execution) stopOutcome(o settle.Outcome) settle.Outcome {
-	s := x.steps.Load()
-	if s == nil || !s.loaded.Load() {
-		return o
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case s.cutShort && s.unstored > 0 && o.Action() == settle.ActionSnooze && s.root.stopped != nil: // the snooze is that of a wait
-		return settle.Retry(context.Cause(x))
-	case s.failed != nil && s.root.stopped != nil && o.Action() == settle.ActionSnooze && errors.Is(x.returned, s.failed.err):
-		return settle.DeadLetter(s.failed.err) // the step would run again after the wait
-	case s.cutShort && o.Action() == settle.ActionRetry && s.mayRestart():
+	if s := x.steps.Load(); s != nil && s.cutShort.Load() && o.Action() == settle.ActionRetry && s.MayRestart() {
 		return settle.Snooze(0)
 	}
 	return o
-}
-
-// mayRestart reports whether the job may run again from the start after a shutdown. A job that starts only once may
-// if it has stored a step, and no step's function would run twice. The caller holds the stepper's mutex.
-func (s *stepper) mayRestart() bool {
-	return !s.execution.startsOnce || s.unstored == 0 && s.column.HasSteps()
 }

@@ -285,6 +285,7 @@ func stepIsStoredAfterCancellation(t *testing.T, s *shop) {
 		defer cancel()
 		plain := errOf(job.Step(ctx, "plain", func(context.Context) (int, error) { cancel(); return 1, nil }))
 		assert.ErrorIs(t, errOf(job.Step(ctx, "next", constant(1))), context.Canceled)
+		assert.NoError(t, errOf(job.Step(handler, "next", constant(1))))
 		ctx, cancel = context.WithCancel(handler)
 		defer cancel()
 		return settle.Permanent(errors.Join(plain, errOf(job.StepTx(ctx, s.DB, "tx", book(30, func(context.Context) error { cancel(); return nil })))))

@@ -65,22 +65,9 @@ func (x *execution) keepResult(result any, encoded []byte, err error) error {
 
 func (x *execution) setResult(encoded []byte) error {
 	if s := x.steps.Load(); s != nil {
-		return s.setResult(encoded)
+		return s.SetResult(encoded, record.Of(x.native).SetResult)
 	}
 	return record.Of(x.native).SetResult(encoded)
-}
-
-// setResult sets the job's result. All running steps store it, because a later run may skip any of them.
-func (s *stepper) setResult(encoded []byte) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err := record.Of(s.execution.native).SetResult(encoded); err != nil {
-		return err
-	}
-	for r := range s.running {
-		r.result = encoded
-	}
-	return nil
 }
 
 // SetProgress reports that the running job has finished done of total units of work. A total of 0

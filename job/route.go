@@ -10,7 +10,6 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/hook"
-	"github.com/settlemq/settle/internal/workflow"
 )
 
 // route applies the settings of a type around its handler.
@@ -63,9 +62,6 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 	if once && x != nil {
 		o = x.stopOutcome(o)
 	}
-	if router.hasChildren.Load() && d.Headers[workflow.ChildHeader] != nil {
-		router.hurry()
-	}
 	if errors.Is(o.Cause(), ErrNoRecord) { // a step would otherwise be retried silently
 		r.warnedOfRecord.Do(func() {
 			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),
@@ -73,7 +69,7 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 		})
 	}
 	if r.backoff != nil && o.Action() == settle.ActionRetry && o.Delay() == 0 && !undecided(o) {
-		return settle.RetryAfter(r.backoff.Delay(d.Attempt), o.Cause())
+		return settle.RetryAfter(r.backoff.Delay(x.attempt(d)), o.Cause())
 	}
 	return o
 }
@@ -83,13 +79,14 @@ func undecided(o settle.Outcome) bool { return o.Cause() == nil && o == settle.O
 
 // workOutcome converts the error of a handler that was called with ctx, and keeps it for its execution.
 func (p *policy) workOutcome(ctx context.Context, d *settle.Delivery, err error) settle.Outcome {
-	if x, ok := ctx.(*execution); ok && x.delivery == d {
+	x, _ := ctx.(*execution)
+	if x != nil && x.delivery == d {
 		x.returned = err
 	}
-	return p.errorOutcome(d, err)
+	return p.errorOutcome(x, d, err)
 }
 
-// errorOutcome converts the error of a handler or a step.
-func (p *policy) errorOutcome(d *settle.Delivery, err error) settle.Outcome {
-	return cmp.Or(p.backoff, new(d.Backoff())).Outcome(d.Attempt, err)
+// errorOutcome converts the error of a handler or a step. x may be nil.
+func (p *policy) errorOutcome(x *execution, d *settle.Delivery, err error) settle.Outcome {
+	return cmp.Or(p.backoff, new(d.Backoff())).Outcome(x.attempt(d), err)
 }

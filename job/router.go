@@ -29,8 +29,7 @@ type Router struct {
 	unknown unknownTypes
 
 	link
-	awaited     sync.Map    // the [Awaitable] values of Use, by their key
-	hasChildren atomic.Bool // Use has received a job type
+	awaited sync.Map // the [Awaitable] values of Use, by their key
 
 	warned sync.Map // the types and messages of [execution.warnOnce]
 }

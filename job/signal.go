@@ -2,6 +2,7 @@ package job
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/format/jsonvalue"
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/workflow"
+	"github.com/settlemq/settle/internal/workflow/history"
 )
 
 // ErrSignalTooLate reports that a job cannot receive a signal, because it has ended or its wait has timed out.
@@ -68,12 +70,9 @@ const pendingSignalPause = time.Second
 // [errors.ErrUnsupported] unless the job is in the table of an app.
 func (s *Signal[T]) Await(ctx context.Context, timeout time.Duration) (value T, received bool, err error) {
 	signal := workflow.Signal{Name: s.name, Round: s.round}
-	if err := signal.Check(); err != nil {
-		return value, false, stepError(s.name, err)
-	}
 	err = wait(ctx, signal.Entry(), steplog.Await, func(ctx context.Context, c *stepCall) error {
 		job, err := c.stepper.execution.workflowFor(s)
-		if err != nil {
+		if err = cmp.Or(signal.Check(), err); err != nil {
 			return err
 		}
 		entry, err := c.awaitSignal(ctx, job, signal, timeout)
@@ -89,34 +88,38 @@ func (s *Signal[T]) Await(ctx context.Context, timeout time.Duration) (value T, 
 
 // awaitSignal returns the stored entry of a wait that is over.
 func (c *stepCall) awaitSignal(ctx context.Context, job workflow.Job, signal workflow.Signal, timeout time.Duration) (steplog.Entry, error) {
-	entry := c.entry
+	entry := c.Entry
 	isNew := entry.At.IsZero()
 	if isNew {
 		entry.At = time.Now().UTC()
 		entry.Until = entry.At.Add(timeout)
 	}
-	switch isOver := entry.TimedOut || !entry.Received.IsZero(); {
-	case isOver && !isNew:
+	if !entry.IsOpenAwait() && !isNew {
 		return entry, nil
-	case isOver:
-		return entry, c.stepper.store(ctx, &entry)
-	case time.Until(entry.Until) > 0:
-		return entry, c.suspend(ctx, entry, entry.Status(), entry.Until)
 	}
-	// No signal is delivered while the job runs. One that was committed in time is therefore in the column, or pending.
-	var pending bool
-	err := c.stepper.retry(ctx, func(ctx context.Context) (err error) {
-		pending, err = job.SignalPending(ctx, signal.Name, signal.Round)
-		return err
-	})
-	switch {
-	case err != nil:
-		return entry, err
-	case pending:
-		return entry, c.suspend(ctx, entry, "waits for the delivery of its signal", time.Now().Add(pendingSignalPause))
+	why, until := entry.Status(), entry.Until
+	if entry.IsOpenAwait() && time.Until(until) <= 0 {
+		// No signal is delivered while the job runs. One that was committed in time is therefore in the column, or pending.
+		var pending bool
+		err := c.stepper.retry(ctx, func(ctx context.Context) (err error) {
+			pending, err = job.SignalPending(ctx, signal.Name, signal.Round)
+			return err
+		})
+		if err != nil {
+			return entry, err
+		}
+		entry.TimedOut = !pending
+		why, until = "waits for the delivery of its signal", time.Now().Add(pendingSignalPause)
 	}
-	entry.TimedOut = true
-	return entry, c.stepper.store(ctx, &entry)
+	if !entry.IsOpenAwait() {
+		return entry, c.store(ctx, history.Storing(entry))
+	}
+	if isNew {
+		if err := c.store(ctx, history.Storing(c.stepper.Waiting(entry))); err != nil {
+			return entry, err
+		}
+	}
+	return entry, c.waitUntil(why, until, entry.Name)
 }
 
 func (s *Signal[T]) key() awaitableKey { return awaitableKey{name: s.name, isSignal: true} }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/workflow/history"
 )
 
 // Sleep suspends the job until d after the first call with this name, and then returns nil. The end of
@@ -21,49 +22,37 @@ import (
 // use [Parallel].
 func Sleep(ctx context.Context, name string, d time.Duration) error {
 	return wait(ctx, name, steplog.Sleep, func(ctx context.Context, c *stepCall) error {
-		entry := c.entry
+		entry := c.Entry
 		if entry.At.IsZero() {
 			entry.At = time.Now().UTC()
 			entry.Until = entry.At.Add(d)
-			if err := c.stepper.store(ctx, &entry); err != nil {
+			if err := c.store(ctx, history.Storing(entry)); err != nil {
 				return err
 			}
 		}
 		if time.Until(entry.Until) > 0 {
-			return c.stop(entry.Status(), entry.Until)
+			return c.waitUntil(entry.Status(), entry.Until)
 		}
 		return nil
 	})
 }
 
-// wait runs the call of a wait. check returns nil if the wait is over, and otherwise the result of [stepCall.stop].
+// wait runs the call of a wait. check returns nil if the wait is over, and otherwise the result of [stepCall.waitUntil].
 //
 // A handler may ignore the error of a wait, and a shutdown must not make it skip the wait. So check gets a context
 // that ends only some time after the handler's.
-func wait(ctx context.Context, name, kind string, check func(context.Context, *stepCall) error) (err error) {
+func wait(ctx context.Context, name, kind string, check func(context.Context, *stepCall) error) error {
 	if x, err := executionOf(ctx); err == nil {
 		var cancel context.CancelFunc
 		ctx, cancel = ctxtime.Outlive(context.WithoutCancel(ctx), x, storeTimeout)
 		defer cancel()
 	}
-	c, err := beginStep(ctx, name, kind)
-	if err != nil {
+	c := newCall(name, kind, nil)
+	return c.do(ctx, func() error {
+		err := check(ctx, c)
+		if err == nil {
+			c.ending = history.Finished
+		}
 		return err
-	}
-	finished := false
-	defer func() { c.end(ctx, finished, err) }() // also after a panic in a codec or a middleware
-	err = check(ctx, c)
-	if finished = err == nil; !finished && !c.waits {
-		err = stepError(name, err)
-	}
-	return err
-}
-
-// suspend stores that the job waits for entry, so that a signal or the last child wakes it, and stops the branch.
-func (c *stepCall) suspend(ctx context.Context, entry steplog.Entry, why string, until time.Time) error {
-	entry.WaitsAfter = c.stepper.execution.run()
-	if err := c.stepper.store(ctx, &entry); err != nil {
-		return err
-	}
-	return c.stop(why, until)
+	})
 }

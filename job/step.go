@@ -2,26 +2,23 @@ package job
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
-	"errors"
-	"fmt"
-	"reflect"
-	"time"
 
-	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/format/jsonvalue"
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/workflow/history"
 )
 
 var (
 	// ErrDuplicateStep reports that one run of a handler used a step's name twice, other than in
 	// different iterations of loops. Concurrent loops cannot share a name either.
-	ErrDuplicateStep = errors.New("the name was already used in this run of the handler")
+	ErrDuplicateStep = history.ErrDuplicateStep
 
 	// ErrStepChanged reports that a stored step does not fit the code: its value does not decode, or
 	// the name now belongs to another kind of step.
-	ErrStepChanged = errors.New("the stored step does not fit the code")
+	ErrStepChanged = history.ErrStepChanged
+
+	// ErrOverlap reports that a wait, a [Loop] or [Parallel] was called concurrently with another call that has the
+	// same context. It dead-letters the job, whatever the handler returns.
+	ErrOverlap = history.ErrOverlap
 )
 
 // Step calls fn and stores its result in the job's record before it returns. When the handler runs
@@ -46,20 +43,32 @@ var (
 // While its worker shuts down, Step does not start fn. It returns the error of a wait that is already
 // due, so that another worker continues the job; see [Sleep].
 //
-// A failure is not stored, so a failed step runs again in the next run. To branch on a failure,
-// return it as part of the result.
+// A failed step runs again in the next run, and may then succeed. It therefore stops its context: later calls
+// with that context run nothing, and return an error that wraps the failure, until the failed step has been called
+// again and has succeeded. If the handler then returns nil, the job gets the step's error. To continue after a
+// failure, use [Try]. To collect the errors of several steps, use [Parallel].
+//
+// A new result is progress, from which the job's attempts and its backoff count again. The settings [MaxAttempts],
+// [Timeout] and [Backoff] limit the step further. MaxAttempts counts the starts of fn, so 1 means one start. A failure
+// of the last start is permanent. If a crash, a shutdown or the end of ctx interrupts that start, its effect is unknown,
+// and the job is dead-lettered with [settle.ErrInterrupted]. A resume or a redrive renews the count.
 //
 // Any other [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a type that JSON
 // cannot encode are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
 // after a lost lease it matches [settle.ErrLeaseLost]. While the lease lasts, Step waits for a
 // database that is unavailable or rejects logins. Once a write has failed, every later step of that run
 // fails too.
-func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) (R, error)) (R, error) {
+func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) (R, error), settings ...Setting) (R, error) {
 	var zero R
-	return iterate(ctx, name, steplog.Step, zero, runThenStore, func(ctx context.Context, _ any, _ R) (R, bool, error) {
+	return iterate(ctx, newCall(name, steplog.Step, settings), zero, runThenStore, asIteration(fn))
+}
+
+// asIteration returns the function of a step as that of a loop with one iteration.
+func asIteration[R any](fn func(context.Context) (R, error)) stepFunc[R] {
+	return func(ctx context.Context, _ any, _ R) (R, bool, error) {
 		result, err := fn(ctx)
 		return result, false, err
-	})
+	}
 }
 
 // Loop calls fn with a cursor, first start and then each next, until more is false. It stores the
@@ -69,14 +78,13 @@ func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) 
 //
 // Each iteration costs one write, and has its own [IdempotencyKey] and its own names for nested steps.
 // Do not retry a failed step in the next iteration, where it has another key; Loop logs a warning.
-// When an iteration finishes, the results of its steps are dropped. Each distinct name stays in the job's
-// record, and counts towards [ErrTooLarge].
+// When an iteration finishes, the results of its steps are dropped. Each distinct name keeps a short mark.
 //
 // A cursor without exported fields is a permanent error, and one of which JSON loses a part ends the loop
 // with [ErrDataLoss]. Loop stops when ctx ends. It must not overlap another call with the same context, so fn
 // must use the context that it receives; see [ErrOverlap]. In other respects Loop is like [Step].
 func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.Context, cursor C) (next C, more bool, err error)) (C, error) {
-	return iterate(ctx, name, steplog.Loop, start, runThenStore, func(ctx context.Context, _ any, cursor C) (C, bool, error) {
+	return iterate(ctx, newCall(name, steplog.Loop, nil), start, runThenStore, func(ctx context.Context, _ any, cursor C) (C, bool, error) {
 		return fn(ctx, cursor)
 	})
 }
@@ -91,111 +99,10 @@ func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.
 // IdempotencyKey panics outside a step's function, because an empty key would silently turn off the
 // deduplication that the caller relies on.
 func IdempotencyKey(ctx context.Context) string {
-	b, _ := ctx.Value(branchKey{}).(*branch)
-	if b == nil || b.step == nil {
+	b, _ := ctx.Value(branchKey{}).(*history.Branch)
+	key := b.IdempotencyKey()
+	if key == "" {
 		panic("job: IdempotencyKey was called outside a step; pass the context that the step's function receives")
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %s", b.step.seed, b.step.entry.Iterations, b.step.entry.Name))
-	return hex.EncodeToString(sum[:16])
+	return key
 }
-
-// stepWork calls a step's function and returns the entry to store. tx is nil outside a transaction.
-type stepWork func(ctx context.Context, tx any) (steplog.Entry, error)
-
-// stepRunner calls work, stores its entry, and returns that entry.
-type stepRunner func(ctx context.Context, s *stepper, work stepWork) (steplog.Entry, error)
-
-func runThenStore(ctx context.Context, s *stepper, work stepWork) (steplog.Entry, error) {
-	entry, err := work(ctx, nil)
-	if err == nil {
-		err = s.store(ctx, &entry)
-	}
-	return entry, err
-}
-
-// stepFunc is the function of any kind of step or loop.
-type stepFunc[V any] func(ctx context.Context, tx any, cursor V) (next V, more bool, err error)
-
-// iterate runs a loop from its stored cursor to its end. A step is a loop of one iteration.
-func iterate[V any](ctx context.Context, name, kind string, value V, run stepRunner, fn stepFunc[V]) (_ V, err error) {
-	c, err := beginStep(ctx, name, kind)
-	if err != nil {
-		return value, err
-	}
-	finished := false
-	defer func() { c.end(ctx, finished, err) }() // also after a panic
-	if c.beginTry() {
-		c.warnOfNewKey()
-	}
-	if c.entry.At.IsZero() || c.entry.More {
-		if err := checkType(reflect.TypeFor[V](), kind == steplog.Loop); err != nil {
-			return value, stepError(name, err)
-		}
-	}
-	if c.entry.Result != nil {
-		if err := c.stepper.setResult(c.entry.Result); err != nil {
-			return value, stepError(name, settle.Permanent(err))
-		}
-	}
-	for {
-		if !c.entry.At.IsZero() {
-			value, err = valueOf[V](c.entry)
-			finished = !c.entry.More && !errors.Is(err, ErrStepChanged)
-			if err != nil {
-				return value, stepError(name, err)
-			}
-			if finished {
-				return value, nil
-			}
-		}
-		if err := iterateOnce(ctx, c, value, run, fn); err != nil {
-			return value, stepError(name, err)
-		}
-	}
-}
-
-// iterateOnce runs and stores one iteration.
-func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunner, fn stepFunc[V]) error {
-	encoded := c.entry.Value
-	if c.entry.Kind == steplog.Loop && encoded == nil {
-		if start, err := jsonvalue.Marshal(cursor); err == nil { // it is never stored, so it may be a value like +Inf
-			encoded = start
-		}
-	}
-	if err := c.storeOwner(ctx); err != nil {
-		return err
-	}
-	if err := c.proceed(ctx); err != nil {
-		return err
-	}
-	repeated := false
-	stored, err := run(ctx, c.stepper, func(ctx context.Context, tx any) (entry steplog.Entry, err error) {
-		entry = c.entry
-		if repeated && encoded != nil { // the call that was rolled back may have modified the cursor
-			if cursor, err = decode[V](encoded); err != nil {
-				return entry, err
-			}
-		}
-		repeated = true
-		var next V
-		entry.Result, err = c.run(ctx, tx != nil, func(ctx context.Context) (err error) {
-			next, entry.More, err = fn(ctx, tx, cursor)
-			return err
-		})
-		if err != nil {
-			return entry, err
-		}
-		entry.At = time.Now().UTC()
-		if entry.Kind == steplog.Loop {
-			entry.Iterations++
-		}
-		err = setValue(&entry, next, tx != nil)
-		return entry, err
-	})
-	if err == nil {
-		c.advance(stored)
-	}
-	return err
-}
-
-func stepError(name string, err error) error { return fmt.Errorf("job: step %.255q: %w", name, err) }

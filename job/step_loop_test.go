@@ -3,7 +3,6 @@ package job_test
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -47,7 +46,7 @@ func TestLoop_DropsTheResultsOfFinishedIterations(t *testing.T) {
 	eachShop(t, time.Minute, func(t *testing.T, s *shop) {
 		const stored, distinct = 20, 45
 		names := append(invoiceNames(distinct), "charge-0", "charge-30")
-		log := steplog.Log{Seed: "s", Entries: []steplog.Entry{
+		log := steplog.Log{Header: steplog.Header{Seed: "s"}, Entries: []steplog.Entry{
 			{Name: "invoices", Kind: steplog.Loop, At: time.Now(), Value: fmt.Append(nil, stored), Iterations: stored, More: true, Scope: "/"},
 		}}
 		want := map[int]string{distinct: keyOf("invoices[45]/charge-0"), distinct + 1: keyOf("invoices[46]/charge-30")}
@@ -60,7 +59,7 @@ func TestLoop_DropsTheResultsOfFinishedIterations(t *testing.T) {
 				Name: name, Kind: steplog.Step, At: time.Now(), Value: fmt.Appendf(nil, "%q", largeResult), Scope: fmt.Sprintf("invoices[%d]/", i),
 			})
 		}
-		column, err := json.Marshal(log)
+		column, err := log.Encode()
 		require.NoError(t, err)
 		keys := map[int]string{}
 		id := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error { return chargeAll(ctx, names, largeResult, keys) })
@@ -75,7 +74,7 @@ func TestLoop_DropsTheResultsOfFinishedIterations(t *testing.T) {
 		assert.Less(t, len(info.Steps), 1500)
 		log, err = steplog.Parse(info.Steps)
 		require.NoError(t, err)
-		assert.Len(t, log.Begun, distinct, "earlier releases find the used names there")
+		assert.Len(t, log.Marks, distinct)
 	})
 }
 
@@ -114,7 +113,7 @@ func TestLoop_AllocatesLinearly(t *testing.T) {
 			require.Equal(t, settle.Ack(), r.Run())
 		})
 	}
-	assert.Less(t, allocations(400), 15*allocations(40))
+	assert.Less(t, allocations(2000), 15*allocations(200))
 }
 
 func BenchmarkLoop(b *testing.B) {

@@ -79,12 +79,13 @@ func TestLoop_FindsTheIterationOfAStepWithoutAScope(t *testing.T) {
 }
 
 func TestStep_RejectsTheNestedNameOfAnotherStep(t *testing.T) {
-	for _, failure := range []error{nil, errors.New("declined")} {
+	for _, failure := range []error{nil, settle.Permanent(errDeclined)} {
 		pay := func(ctx context.Context) (int, error) {
 			return 0, errors.Join(errOf(job.Step(ctx, "authorize", constant(1))), failure)
 		}
 		r := runnerOf(t, func(ctx context.Context) error {
-			return errors.Join(errOf(job.Step(ctx, "card", pay)), job.Sleep(ctx, "pause", time.Hour), errOf(job.Step(ctx, "wallet", pay)))
+			_, _, err := job.Try(ctx, "card", pay)
+			return errors.Join(err, job.Sleep(ctx, "pause", time.Hour), errOf(job.Step(ctx, "wallet", pay)))
 		})
 		r.Run()
 		r.Advance(time.Hour)

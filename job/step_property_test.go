@@ -3,7 +3,6 @@ package job_test
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -266,9 +265,9 @@ func withoutScopes(t *testing.T, column []byte) []byte {
 		log.Entries[i].Scope = ""
 		log.Entries[i].Parent = ""
 	}
-	column, err = json.Marshal(steplog.Log{Seed: log.Seed, Entries: log.Entries})
+	text, err := steplog.Log{Header: steplog.Header{Seed: log.Seed}, Entries: log.Entries}.Encode()
 	require.NoError(t, err)
-	return column
+	return []byte(text)
 }
 
 func (s *simulation) sequence(ctx context.Context, body []node, path string) (results string, err error) {
@@ -416,17 +415,26 @@ func (s *simulation) StepStore() steplog.Store { return s }
 func (s *simulation) Seed() string             { return "unused" }
 func (s *simulation) Retryable(err error) bool { return errors.Is(err, errOutage) }
 
+func (s *simulation) LockLimit() time.Duration { return time.Minute }
+
+// A job outside an app has no rows.
+func (s *simulation) CheckRows(context.Context) error { return errors.ErrUnsupported }
+
+func (s *simulation) LoadRows(context.Context, string) ([][]byte, error) {
+	return nil, errors.ErrUnsupported
+}
+
 func (s *simulation) Load(context.Context) (column []byte, err error) {
 	err = s.roundTrip(func() { column = s.column })
 	return column, err
 }
 
-func (s *simulation) Swap(_ context.Context, tx any, next *steplog.Revision) (head string, err error) {
+func (s *simulation) Swap(_ context.Context, tx any, next *steplog.Write) (head string, err error) {
 	err = s.roundTrip(func() {
-		if head = steplog.Head(s.column); head != next.Patch.OldHead {
+		if head = steplog.Head(s.column); head != next.OldHead {
 			return
 		}
-		column := next.Patch.Apply(slices.Clone(s.column))
+		column := []byte(next.Column)
 		head = steplog.Head(column)
 		if tx == nil {
 			s.commit(column)

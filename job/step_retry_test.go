@@ -38,7 +38,7 @@ func TestStep_RetriesTheJobAfterAnAbandonedCall(t *testing.T) {
 		})
 		o := r.Run()
 		assert.Equal(t, settle.ActionRetry, o.Action())
-		assert.ErrorContains(t, o.Cause(), "context.WithTimeout")
+		assert.ErrorContains(t, o.Cause(), "job.Timeout")
 		try = abandoning(charges(0, nil))
 		assert.Equal(t, settle.Ack(), r.Run())
 	})

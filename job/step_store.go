@@ -2,23 +2,27 @@ package job
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/workflow"
+	"github.com/settlemq/settle/internal/workflow/history"
 )
 
-// This file reads and writes the stepper's column. Each write replaces one known revision, so it can
-// be repeated safely, and one that arrives late changes nothing.
+// This file reads and writes the stored steps. Each write replaces one known revision, so it can be repeated
+// safely, and one that arrives late changes nothing.
 
 // storeTimeout is how long a write continues after the handler's context has ended.
 const storeTimeout = 30 * time.Second
 
 var errStepsReverted = fmt.Errorf("%w: the stored steps have changed, for example because a failover lost commits", settle.ErrLeaseLost)
 
-// load reads the column once.
+// load reads the steps once.
 func (s *stepper) load(ctx context.Context) error {
 	if s.loaded.Load() {
 		return nil
@@ -30,51 +34,75 @@ func (s *stepper) load(ctx context.Context) error {
 	if err := ctxtime.Err(ctx); err != nil || s.loaded.Load() {
 		return err
 	}
-	var stored []byte
-	err := s.retry(ctx, func(ctx context.Context) (err error) {
-		stored, err = s.queue.Load(ctx)
+	stored, err := s.read(ctx)
+	if err != nil {
 		return err
-	})
-	if err != nil {
-		return fmt.Errorf("reading the stored steps: %w", err)
 	}
-	log, err := steplog.Parse(stored)
-	hasSeed := log.Seed != ""
+	hasSeed := stored.Log.Seed != ""
 	if !hasSeed { // an early signal has created the column
-		log.Seed = s.queue.Seed()
+		stored.Log.Seed = s.queue.Seed()
 	}
-	var column *steplog.Column
-	if err == nil {
-		column, err = steplog.Open(stored, log)
+	if err := s.Load(stored); err != nil {
+		return unreadable(err)
 	}
-	if err != nil {
-		return settle.Permanent(fmt.Errorf("%w: %w; repair the column, or set it to NULL to run every step again", ErrStepChanged, err))
-	}
-	s.mu.Lock()
-	s.names = newStepNames(log)
-	s.column = column
-	s.mu.Unlock()
 	if !hasSeed {
-		err = s.write(ctx, nil)
+		err = s.write(ctx, history.Change{})
 	}
 	s.loaded.Store(err == nil)
 	return err
 }
 
-// takeTurn waits until the caller may use the column.
+// read returns the column, its rows, and the formats that the job may get.
+func (s *stepper) read(ctx context.Context) (stored history.Stored, err error) {
+	var column []byte
+	err = s.retry(ctx, func(ctx context.Context) (err error) {
+		column, err = s.queue.Load(ctx)
+		return err
+	})
+	if err != nil {
+		return stored, fmt.Errorf("reading the stored steps: %w", err)
+	}
+	stored.Head = steplog.Head(column)
+	switch stored.Log, err = steplog.Parse(column); {
+	case errors.Is(err, steplog.ErrNewerFormat):
+		s.Abort(err)
+		return stored, err
+	case err != nil:
+		return stored, unreadable(err)
+	}
+	rows := stored.Log.Rows
+	if rows.Count == 0 {
+		if _, stored.NoRows = s.execution.workflow(); stored.NoRows != nil {
+			return stored, nil
+		}
+		stored.Readable = s.execution.readableFormat(ctx)
+	}
+	err = s.retry(ctx, func(ctx context.Context) (err error) {
+		if rows.Count > 0 {
+			stored.Rows, err = s.queue.LoadRows(ctx, rows.ID)
+		} else if stored.NoRows = s.queue.CheckRows(ctx); s.queue.Retryable(stored.NoRows) {
+			err = stored.NoRows
+		}
+		return err
+	})
+	if err != nil {
+		return stored, fmt.Errorf("reading the stored steps: %w", err)
+	}
+	return stored, nil
+}
+
+func unreadable(err error) error {
+	return settle.Permanent(fmt.Errorf("%w: %w; repair the column, or set it to NULL to run every step again", ErrStepChanged, err))
+}
+
+// takeTurn waits until the caller may read and write the stored steps.
 func (s *stepper) takeTurn(ctx context.Context) error {
 	select {
 	case s.turn <- struct{}{}:
+		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for another step of the job; the function of StepTx must not call steps: %w", ctxtime.Err(ctx))
+		return fmt.Errorf("waiting for another step of the job: %w", ctxtime.Err(ctx))
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.unwritable {
-		s.endTurn()
-		return s.halted
-	}
-	return nil
 }
 
 func (s *stepper) endTurn() { <-s.turn }
@@ -93,94 +121,119 @@ func (s *stepper) writeContext(ctx context.Context) (context.Context, context.Ca
 	return ctxtime.Outlive(context.WithoutCancel(ctx), s.execution, storeTimeout)
 }
 
-// storeOwner stores which scope owns the call's name, before the function can use the name's key.
-// After a crash, a concurrent loop could otherwise take both.
-func (c *stepCall) storeOwner(ctx context.Context) error {
-	s := c.stepper
-	s.mu.Lock()
-	stored := s.names.storedBegun[c.name] != "" || s.names.retired[c.name] != "" || s.column.Index(c.name) >= 0
-	s.mu.Unlock()
-	if stored || !c.isContested() {
-		return nil
-	}
-	return s.store(ctx, nil)
-}
-
-// store stores the log and entry, which may be nil, in a transaction of its own, even if ctx has ended.
-func (s *stepper) store(ctx context.Context, entry *steplog.Entry) error {
+// store stores a change in a transaction of its own, even if ctx has ended.
+func (s *stepper) store(ctx context.Context, change history.Change) error {
 	ctx, cancel := s.writeContext(ctx)
 	defer cancel()
 	if err := s.takeTurn(ctx); err != nil {
 		return err
 	}
 	defer s.endTurn()
-	return s.write(ctx, entry)
-}
-
-// revision is a version of the column that may not be stored yet.
-type revision struct {
-	*steplog.Revision
-	change steplog.Change
-	closed []string // see stepNames.change
-}
-
-// newRevision returns the revision with entry, which may be nil. The caller has the turn.
-func (s *stepper) newRevision(entry *steplog.Entry) (r revision, err error) {
-	s.mu.Lock()
-	r.change, r.closed = s.names.change(s.column, entry)
-	s.mu.Unlock()
-	if r.Revision, err = s.column.Prepare(r.change); err != nil {
-		return r, settle.Permanent(fmt.Errorf("the job's steps together: %w", err))
-	}
-	return r, nil
-}
-
-// write is like store for a caller that has the turn. If one of the unconfirmed revisions has
-// committed, write adopts that one instead.
-func (s *stepper) write(ctx context.Context, entry *steplog.Entry, unconfirmed ...revision) error {
-	next, err := s.newRevision(entry)
+	next, err := s.Prepare(change, time.Now())
 	if err != nil {
 		return err
 	}
+	if len(next.Finals) == 0 {
+		return s.swap(ctx, next)
+	}
+	job, err := s.execution.workflow()
+	if err != nil {
+		return err
+	}
+	return s.commit(ctx, func(string) history.Change { return change }, func(store workflow.StoreFunc) error {
+		return job.Finish(ctx, next.Finals, store)
+	})
+}
+
+// write is like store for a caller that has the turn, and makes no call final. If one of the unconfirmed revisions
+// has committed, write adopts that one instead.
+func (s *stepper) write(ctx context.Context, change history.Change, unconfirmed ...*history.Revision) error {
+	next, err := s.Prepare(change, time.Now())
+	if err != nil {
+		return err
+	}
+	return s.swap(ctx, next, unconfirmed...)
+}
+
+func (s *stepper) swap(ctx context.Context, next *history.Revision, unconfirmed ...*history.Revision) error {
 	var head string
-	err = s.retry(ctx, func(ctx context.Context) (err error) {
-		head, err = s.queue.Swap(ctx, nil, next.Revision)
+	err := s.retry(ctx, func(ctx context.Context) (err error) {
+		head, err = s.queue.Swap(ctx, nil, &next.Write)
 		return err
 	})
 	switch {
 	case err != nil && head == next.Head():
 		// The job was cancelled, but has kept this write. The other running steps are stored on top of it.
-		s.adopt(next)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.halted = err
+		s.Adopt(next)
+		s.Halt(err)
 		return err
 	case err != nil:
 		return s.writeFailed(err)
 	}
 	for _, r := range append(unconfirmed, next) {
 		if head == r.Head() {
-			s.adopt(r)
+			s.Adopt(r)
 			return nil
 		}
 	}
 	return s.writeFailed(errStepsReverted)
 }
 
-// adopt records that r has committed. The caller has the turn.
-func (s *stepper) adopt(r revision) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.column.Adopt(r.Revision)
-	s.names.adopt(r.change, r.closed)
+// commit stores a change in the transaction that transact runs for the job's children. The change depends on the
+// id of the batch, if the transaction creates one. The caller has the turn.
+func (s *stepper) commit(ctx context.Context, change func(batch string) history.Change, transact func(workflow.StoreFunc) error) error {
+	log := s.outageLog()
+	for try := 1; ; try++ {
+		var sent []*history.Revision
+		err := transact(func(ctx context.Context, tx any, batch string) error {
+			next, err := s.Prepare(change(batch), time.Now())
+			if err != nil {
+				return err
+			}
+			sent = append(sent, next)
+			return s.swapIn(ctx, tx, next)
+		})
+		if err == nil {
+			s.Adopt(sent[len(sent)-1])
+		} else if len(sent) > 0 || s.queue.Retryable(err) {
+			err = s.confirm(ctx, err, sent...)
+		}
+		if err == nil {
+			log.Succeeded()
+		}
+		if !s.queue.Retryable(err) || try == maxTxTries || !ctxtime.Sleep(ctx, pollPauses.Delay(try)) {
+			return err
+		}
+		log.Failed(err)
+	}
 }
 
-// writeFailed ends all steps of this execution, because only the next one can read whether the write
-// committed. It returns the error for the step. The caller has the turn.
+// swapIn writes a revision in a transaction.
+func (s *stepper) swapIn(ctx context.Context, tx any, next *history.Revision) error {
+	head, err := s.queue.Swap(ctx, tx, &next.Write)
+	if err == nil && head != next.Head() {
+		return errStepsReverted
+	}
+	return err
+}
+
+// confirm returns nil if a transaction that has failed with err has committed one of the sent revisions after all.
+// Otherwise it returns err, or why it cannot find out. The commit may still be running, so confirm sends a competing
+// write. That waits for the database and for the row's lock, and only one of the two can replace the current revision.
+func (s *stepper) confirm(ctx context.Context, err error, sent ...*history.Revision) error {
+	ctx, cancel := s.writeContext(ctx)
+	defer cancel()
+	if failed := s.write(ctx, history.Change{}, sent...); failed != nil {
+		return failed
+	}
+	if slices.ContainsFunc(sent, func(r *history.Revision) bool { return r.Head() == s.Head() }) {
+		return nil
+	}
+	return err
+}
+
+// writeFailed ends all steps of this execution, and returns the error for the step. The caller has the turn.
 func (s *stepper) writeFailed(err error) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.unwritable = true
-	s.halted = fmt.Errorf("an earlier step could not be stored: %w", err)
+	s.WriteFailed(err)
 	return fmt.Errorf("storing it: %w", err)
 }

@@ -82,11 +82,7 @@ func TestStep_RejectsMisuse(t *testing.T) {
 		"changed type": {func(ctx context.Context) error { return errOf(job.Step(ctx, "old", constant("text"))) }, job.ErrStepChanged, "into string"},
 		"changed kind": {func(ctx context.Context) error { return job.Sleep(ctx, "old", 0) }, job.ErrStepChanged, "it is a step, not a sleep"},
 		"too large": {func(ctx context.Context) error {
-			half := constant(strings.Repeat("x", 600<<10))
-			assert.NoError(t, errOf(job.Step(ctx, "a", half)))
-			err := errOf(job.Step(ctx, "b", half))
-			assert.NoError(t, errOf(job.Step(ctx, "c", constant(1))), "smaller steps still fit")
-			return err
+			return errOf(job.Step(ctx, "b", constant(strings.Repeat("x", 1<<20))))
 		}, job.ErrTooLarge, `step "b"`},
 		"unencodable":  {func(ctx context.Context) error { return errOf(job.Step(ctx, "a", constant(func() {}))) }, nil, "cannot encode func()"},
 		"empty name":   {func(ctx context.Context) error { return errOf(job.Step(ctx, "", constant(1))) }, nil, "name is invalid"},

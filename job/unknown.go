@@ -80,6 +80,22 @@ func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.O
 	return settle.DeadLetter(fmt.Errorf("%w: %.255q was unknown for %v; register a handler or add it to FormerNames, then redrive the job", ErrUnknownType, d.Type, grace))
 }
 
+// awaitNewerWorker is like outcome for a job that only a worker with newer code can continue.
+func (u *unknownTypes) awaitNewerWorker(d *settle.Delivery, grace time.Duration, cause error) settle.Outcome {
+	if grace = max(cmp.Or(grace, defaultGrace), 0); grace > 0 {
+		snooze := settle.Snooze(min(grace/10, longestSnooze))
+		over, first := u.see(d, grace, snooze.Delay())
+		if first {
+			d.Logger().Warn("job needs a newer worker: snoozing it", "error", cause, "grace", grace, "hint", "expected during a rolling deploy")
+		}
+		if !over {
+			record.ExplainSnooze(d.Native, cause.Error())
+			return snooze
+		}
+	}
+	return settle.DeadLetter(fmt.Errorf("job %q found no newer worker for %v: %w", d.Type, grace, cause))
+}
+
 // see records a delivery. It reports whether the job's grace is over, and whether this is the first
 // delivery of its type. After a long gap, a type or a job is new again.
 func (u *unknownTypes) see(d *settle.Delivery, grace, snooze time.Duration) (over, first bool) {

@@ -1,10 +1,12 @@
 package job
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/workflow"
 )
 
@@ -34,35 +36,40 @@ type awaitableKey struct {
 // database serves signals and children.
 func (r *Router) Use(awaited ...Awaitable) {
 	for _, a := range awaited {
-		if !a.key().isSignal {
-			r.hasChildren.Store(true)
-		}
 		if _, repeated := r.awaited.LoadOrStore(a.key(), nil); !repeated && workflow.HostOf(&r.link) != nil {
 			a.serve(workflow.HostOf(&r.link))
 		}
 	}
 }
 
-// hurry implements [workflow.Host].Hurry for any router.
-func (r *Router) hurry() {
-	if host := workflow.HostOf(&r.link); host != nil {
-		host.Hurry()
-	}
-}
-
-// workflowFor returns the database's side of a job that waits for a.
-func (x *execution) workflowFor(a Awaitable) (workflow.Job, error) {
-	job, isFake := x.native.(workflow.Job)
-	row, isRow := x.native.(workflow.Row)
-	host := workflow.HostOf(&x.router.link)
-	if !isFake && (!isRow || host == nil) {
-		return nil, settle.Permanent(fmt.Errorf("%w: signals and child jobs need an app with a database; register the handler with the Router of app.New", errors.ErrUnsupported))
-	}
-	if _, declared := x.router.awaited.Load(a.key()); !declared {
-		return nil, settle.Permanent(fmt.Errorf("the router does not serve %q; pass it to Router.Use in every worker that runs this job", a.key().name))
-	}
-	if isFake {
+// workflow returns the database's side of the job.
+func (x *execution) workflow() (workflow.Job, error) {
+	if job, isFake := x.native.(workflow.Job); isFake {
 		return job, nil
 	}
+	row, isRow := x.native.(workflow.Row)
+	host := workflow.HostOf(&x.router.link)
+	if !isRow || host == nil {
+		return nil, errNoApp
+	}
 	return host.Job(row.Origin())
+}
+
+var errNoApp = settle.Permanent(fmt.Errorf("%w: signals, child jobs and long workflows need an app with a database; register the handler with the Router of app.New", errors.ErrUnsupported))
+
+// workflowFor is like workflow for a job that waits for a.
+func (x *execution) workflowFor(a Awaitable) (workflow.Job, error) {
+	job, err := x.workflow()
+	if _, declared := x.router.awaited.Load(a.key()); err == nil && !declared {
+		return nil, settle.Permanent(fmt.Errorf("the router does not serve %q; pass it to Router.Use in every worker that runs this job", a.key().name))
+	}
+	return job, err
+}
+
+// readableFormat returns the newest format of steps that all workers read, for a job that has a workflow.
+func (x *execution) readableFormat(ctx context.Context) int {
+	if _, isFake := x.native.(workflow.Job); isFake {
+		return steplog.Newest
+	}
+	return workflow.HostOf(&x.router.link).ReadableFormat(ctx)
 }

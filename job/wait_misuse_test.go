@@ -22,12 +22,12 @@ var (
 	reviewed = job.DefineSignal[string]("reviewed")
 )
 
-func workflowRunner(t *testing.T, work branch) *jobtest.Runner {
+func workflowRunner(t *testing.T, work branch, options ...job.Option) *jobtest.Runner {
 	router := job.NewRouter()
 	router.Use(double, reviewed)
 	double.Work(router, func(_ context.Context, n int, _ *settle.Delivery) (int, error) { return 2 * n, nil })
 	order.Work(router, func(ctx context.Context, _ string, _ *settle.Delivery) error { return work(ctx) })
-	return jobtest.NewRunner(t, router.Handler(), order, "")
+	return jobtest.NewRunner(t, router.Handler(), order, "", options...)
 }
 
 func awaits(signal *job.Signal[string]) branch {

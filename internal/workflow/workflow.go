@@ -6,6 +6,8 @@ package workflow
 import (
 	"context"
 	"encoding/json"
+	"errors"
+	"math"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -27,6 +29,8 @@ type Host interface {
 	UseChildren()
 	// Hurry reports that a child has ended or a parent has begun to wait, so the parent may soon continue.
 	Hurry()
+	// ReadableFormat returns the newest format of steps that all live workers of the table read.
+	ReadableFormat(ctx context.Context) int
 	// Job returns the Job of a row. Its error matches errors.ErrUnsupported if the row's queue cannot have waits.
 	Job(Origin) (Job, error)
 }
@@ -60,13 +64,35 @@ type Job interface {
 	SignalPending(ctx context.Context, signal, round string) (bool, error)
 	// IsOrdered reports whether the job blocks the other jobs of its key until it ends.
 	IsOrdered() bool
-	// Children returns the children of a batch in any order. It returns none until the batch has finished.
-	Children(ctx context.Context, batch string) (children []Child, finished bool, err error)
-	// Start enqueues children as a new batch. It calls store in the same transaction, possibly several times.
+	// Children returns the children of those batches that have finished, each list in any order. A batch that no
+	// longer exists counts as finished.
+	Children(ctx context.Context, batches []string) (map[string][]Child, error)
+	// Start enqueues children as a new batch. It calls store in the same transaction, possibly several times. A child
+	// whose Priority is [InheritedPriority] gets that of the job.
 	Start(ctx context.Context, children []settle.Message, store StoreFunc) error
 	// Renew is like Start for the children of a finished batch. It runs those again whose Revive is set.
 	Renew(ctx context.Context, batch string, children []Child, store StoreFunc) error
+	// Finish makes calls final, and calls store without a batch in the same transaction. It fails with
+	// [ErrChildRevived] if a failed child is pending again, or has ended in another way.
+	Finish(ctx context.Context, calls []Final, store StoreFunc) error
 }
+
+// InheritedPriority is the priority of a child for which the program has set none.
+const InheritedPriority = math.MinInt
+
+// Final is a call whose outcome no longer changes. Its batch may be unfinished if an iteration has abandoned it.
+type Final struct {
+	Batch string
+	// Failed has the children that the handler has seen without success. They leave the dead letters, keep their
+	// errors, and never run again. The same holds for their descendants: a dead or cancelled grandchild must not
+	// be redriven or resumed after the handler has compensated, and a pending one is cancelled.
+	Failed []Child
+	// Release reports that the parent no longer reads the children's rows, so they may be purged and erased.
+	Release bool
+}
+
+// ErrChildRevived reports that a call is not over after all.
+var ErrChildRevived = errors.New("a failed child job was redriven or resumed")
 
 // SnoozeNoter is implemented by the Native value of a test's delivery. A test skips a plain snooze, and the stored
 // steps do not show one that happens beside a wait.
@@ -87,8 +113,8 @@ type Child struct {
 	Result  json.RawMessage
 	// Interrupted is when the child was cancelled during a run, if it was.
 	Interrupted time.Time
-	// OneAttempt reports that the child's queue is known to allow one attempt.
-	OneAttempt bool
+	// MayRevive reports that the child has failed, and that a resume of its parent runs it again.
+	MayRevive bool
 	// Revive selects the child for [Job].Renew.
 	Revive bool
 }

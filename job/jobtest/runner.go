@@ -28,6 +28,7 @@ type Runner struct {
 	final            sqlq.FinalState // empty until the job has ended
 	result           []byte          // of the run that was acked
 	woken            bool            // a signal, a resume, a crash or Advance has made the job due
+	isClosed         bool            // it is a child whose call is final
 	plainSnoozes     int             // consecutive snoozes that have stored nothing
 }
 
@@ -46,14 +47,18 @@ func newRunner(t testing.TB, handler settle.Handler, id string, m settle.Message
 }
 
 // Run delivers the job and returns the handler's outcome. Steps that earlier runs stored are not run
-// again. Delivery.Attempt and Delivery.Snoozes count the earlier runs. Run does not run the job's children; see
-// [Runner.RunAll].
+// again. Delivery.Snoozes counts the earlier snoozes, and Delivery.Attempt the runs since the job's last progress. Run
+// does not run the job's children; see [Runner.RunAll].
 func (r *Runner) Run() settle.Outcome {
 	before := steplog.Head(r.last.stored())
 	o, d := r.run(new(memoryRecord))
 	r.outcome = o
 	r.final = ""
 	r.woken = false
+	if r.last.Progressed() {
+		r.attempt = 1
+		d.Final = false
+	}
 	if r.plainSnoozes++; steplog.Head(r.last.stored()) != before {
 		r.plainSnoozes = 0
 	}
@@ -70,7 +75,7 @@ func (r *Runner) Run() settle.Outcome {
 	case settle.ActionDeadLetter:
 		r.final = sqlq.FinalDead
 	}
-	if r.final == "" && (d.Final || r.attempt >= settle.JobOptions(1, "").MaxAttempts) {
+	if r.final == "" && d.Final {
 		r.outcome = settle.DeadLetter(o.Cause())
 		r.final = sqlq.FinalDead
 	}
@@ -111,13 +116,14 @@ func (r *Runner) nextRun() steplog.Run { return steplog.Run{Attempt: r.attempt, 
 func (r *Runner) run(m *memoryRecord) (settle.Outcome, *settle.Delivery) {
 	ctx, cancel := context.WithCancelCause(r.t.Context())
 	defer cancel(nil)
-	m.column = r.last.stored()
+	m.column, m.rows = r.last.snapshot()
 	m.cancel = cancel
 	m.family = r.family
 	r.last = m
 	d := r.deliver()
 	d.Native = m
 	d.Attempt = r.attempt
+	d.Final = r.attempt >= settle.JobOptions(1, "").MaxAttempts
 	d.Snoozes = r.snoozes
 	return r.handler(ctx, d), d
 }
@@ -160,7 +166,7 @@ func (r *Runner) edit(change func(*steplog.Log)) error {
 // Steps returns the names of the stored steps, loops, waits and signals, in the order in which they were
 // first stored. The steps inside a finished iteration of a loop are no longer stored.
 func (r *Runner) Steps() (names []string) {
-	for _, e := range parse(r.last.stored()).Entries {
+	for _, e := range r.last.whole().Entries {
 		names = append(names, e.Name)
 	}
 	return names

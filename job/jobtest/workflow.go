@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -74,11 +75,17 @@ type mailbox struct{ r *Runner }
 func (mailbox) Table() sqlq.Table { return sqlq.Jobs("jobs", "default") }
 
 func (m mailbox) Get(context.Context, string) (sqlq.Info, error) {
-	info := sqlq.Info{ID: m.r.id, Steps: m.r.last.stored(), Final: m.r.final}
+	// A sender looks only for signals, which may have moved to rows.
+	log := m.r.last.whole()
+	for i, e := range log.Entries {
+		log.Entries[i] = steplog.Entry{Name: e.Name, Kind: e.Kind, Until: e.Until, Received: e.Received, TimedOut: e.TimedOut}
+	}
+	steps, err := log.Encode()
+	info := sqlq.Info{ID: m.r.id, Steps: []byte(steps), Final: m.r.final}
 	if info.Final != "" && info.Final != sqlq.FinalDead {
 		info.Processed = m.r.deliver().Published
 	}
-	return info, nil
+	return info, err
 }
 
 func (m mailbox) Publish(_ context.Context, msgs ...settle.Message) error {
@@ -95,15 +102,18 @@ func (r *Runner) Children() []*Runner {
 	return slices.Concat(r.family.batches...)
 }
 
-// Resume does what a queue's Resume or a redrive does to a dead job: it has all its attempts again, and its next run
-// revives its failed children.
+// Resume does what a queue's Resume or a redrive does to a dead job: it and its steps have all their attempts again,
+// and its next run revives the failed children of calls that are not final.
 func (r *Runner) Resume() {
 	r.t.Helper()
+	if r.isClosed {
+		r.t.Fatalf("jobtest: the job cannot run again, because its parent has acted on its outcome")
+	}
 	r.attempt = 1
 	r.snoozes = 0
 	r.final = ""
 	r.woken = true
-	if err := r.edit(func(log *steplog.Log) { log.Resumed = log.HasChildren }); err != nil {
+	if err := r.edit(func(log *steplog.Log) { log.Resumed = true }); err != nil {
 		r.t.Fatalf("jobtest: %v", err)
 	}
 }
@@ -129,6 +139,9 @@ func (f *family) Start(ctx context.Context, children []settle.Message, store wor
 	}
 	runners := make([]*Runner, len(children))
 	for i, m := range children {
+		if m.Priority == workflow.InheritedPriority {
+			m.Priority = f.parent.message.Priority
+		}
 		runners[i] = newRunner(f.parent.t, f.parent.handler, f.parent.id+"."+batch+"."+strconv.Itoa(i), m)
 	}
 	f.batches = append(f.batches, runners)
@@ -146,18 +159,35 @@ func (f *family) hasFinished(batch string) bool {
 	return !slices.ContainsFunc(f.members(batch), func(child *Runner) bool { return child.final == "" })
 }
 
-func (f *family) Children(_ context.Context, batch string) (children []workflow.Child, finished bool, err error) {
-	if !f.hasFinished(batch) {
-		return nil, false, nil
-	}
-	for _, r := range f.members(batch) {
-		child := workflow.Child{ID: r.id, Message: r.message, Final: r.final, Result: r.result}
-		if cause := r.outcome.Cause(); cause != nil {
-			child.Cause = cause.Error()
+func (f *family) Children(_ context.Context, batches []string) (map[string][]workflow.Child, error) {
+	finished := map[string][]workflow.Child{}
+	for _, batch := range batches {
+		if f.parent == nil || !f.hasFinished(batch) {
+			continue
 		}
-		children = append(children, child)
+		for _, r := range f.members(batch) {
+			child := workflow.Child{ID: r.id, Message: r.message, Final: r.final, Result: r.result}
+			child.MayRevive = r.final == sqlq.FinalDead && !hook.HasOneAttempt(r.message.Type, r.message.Headers.Get)
+			if cause := r.outcome.Cause(); cause != nil {
+				child.Cause = cause.Error()
+			}
+			finished[batch] = append(finished[batch], child)
+		}
 	}
-	return children, true, nil
+	return finished, nil
+}
+
+// Finish has nothing to check, because no child runs during its parent's run.
+func (f *family) Finish(ctx context.Context, calls []workflow.Final, store workflow.StoreFunc) error {
+	if err := store(ctx, nil, ""); err != nil {
+		return err
+	}
+	for _, call := range calls {
+		for _, r := range f.members(call.Batch) {
+			r.isClosed = r.final != ""
+		}
+	}
+	return nil
 }
 
 func (f *family) Renew(ctx context.Context, batch string, children []workflow.Child, store workflow.StoreFunc) error {

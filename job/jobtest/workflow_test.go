@@ -86,7 +86,7 @@ func TestResume_RunsOnlyTheFailedChildren(t *testing.T) {
 		failure, ok := errors.AsType[*job.ChildError](r.RunAll().Cause())
 		require.True(t, ok)
 		assert.ErrorContains(t, failure, "1 of 3 child jobs failed")
-		assert.ErrorContains(t, failure, "unavailable")
+		assert.ErrorContains(t, failure, "job 1.0.1 ended as dead")
 		assert.Equal(t, want, runs[2])
 		r.Resume()
 	}

@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -44,6 +45,11 @@ func (p *parent) SignalPending(ctx context.Context, signal, round string) (bool,
 
 // Start implements [workflow.Job].
 func (p *parent) Start(ctx context.Context, children []settle.Message, keep workflow.StoreFunc) error {
+	for i := range children {
+		if children[i].Priority == workflow.InheritedPriority {
+			children[i].Priority = 0
+		}
+	}
 	return p.commit(ctx, children[0].Type, keep, func(ctx context.Context, s *store, tx engine.Execer, id string) error {
 		_, err := s.add(ctx, tx, id, schema.NewID(), func(tx engine.Execer) error {
 			return s.queue("", p.Table.GroupValue).PublishIn(ctx, tx, cloneMessages(children)...)
@@ -129,22 +135,35 @@ func (s *store) checkParent(ctx context.Context, id string) (int64, error) {
 	return job, s.checkChildrenTable(ctx)
 }
 
-// Children implements [workflow.Job]. A batch that no longer exists counts as finished.
-func (p *parent) Children(ctx context.Context, id string) (children []workflow.Child, finished bool, err error) {
+// Children implements [workflow.Job].
+func (p *parent) Children(ctx context.Context, batches []string) (map[string][]workflow.Child, error) {
 	ctx = p.Values.Replace(ctx)
 	primary := database.Primary(p.bs.db)
-	err = p.bs.run(ctx, p.bs.db.DB, "reading child jobs", func(s *store) error {
-		unfinished, err := s.queryRow(ctx, primary, "SELECT 1 FROM "+s.batches+" WHERE id = :id AND finished_at IS NULL", schema.Args{"id": id}, new(int))
-		if finished = !unfinished; err != nil || unfinished {
-			return err
+	finished := map[string][]workflow.Child{}
+	err := p.bs.run(ctx, p.bs.db.DB, "reading child jobs", func(s *store) error {
+		for _, id := range batches {
+			unfinished, err := s.queryRow(ctx, primary, "SELECT 1 FROM "+s.batches+" WHERE id = :id AND finished_at IS NULL", schema.Args{"id": id}, new(int))
+			if err == nil && !unfinished {
+				finished[id], err = s.readChildren(ctx, primary, id)
+			}
+			if err != nil {
+				return err
+			}
+			for i := range finished[id] {
+				child := &finished[id][i]
+				oneAttempt := p.isOneAttempt(child.Queue) || hook.HasOneAttempt(child.Message.Type, child.Message.Headers.Get)
+				child.MayRevive = child.Final != "" && child.Final != sqlq.FinalSucceeded && !oneAttempt
+			}
 		}
-		children, err = s.readChildren(ctx, primary, id)
-		return err
+		return nil
 	})
-	for i := range children {
-		children[i].OneAttempt = p.isOneAttempt(children[i].Queue)
-	}
-	return children, finished, err
+	return finished, err
+}
+
+// Finish implements [workflow.Job].
+func (p *parent) Finish(ctx context.Context, _ []workflow.Final, keep workflow.StoreFunc) error {
+	own := p.Values.Replace(ctx)
+	return database.CommitLimited(own, p.bs.db, func(tx engine.Execer) error { return keep(own, tx, "") })
 }
 
 func (s *store) readChildren(ctx context.Context, ex driver.Execer, id string) (children []workflow.Child, err error) {

@@ -11,11 +11,8 @@ import (
 
 // listType returns the array type of a list parameter in a multi-row statement.
 func listType(l *schema.Layout, name string) string {
-	switch {
-	case strings.HasSuffix(name, "_text"):
+	if strings.HasSuffix(name, "_text") {
 		return "text[]"
-	case strings.HasSuffix(name, "_size"):
-		return "integer[]"
 	}
 	switch name {
 	case "id":

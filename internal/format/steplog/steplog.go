@@ -1,13 +1,15 @@
-// Package steplog defines the JSON in a job's Steps column. Package job writes it; the command, the
-// web UI and package jobtest read it.
+// Package steplog defines how the steps of a job are stored: as JSON in its Steps column, and in the rows of
+// a side table. Package history decides what to store; the command, the web UI and package jobtest read it.
 package steplog
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
-	"time"
 
 	"github.com/settlemq/settle/internal/format/record"
 )
@@ -15,110 +17,156 @@ import (
 // MaxSize is the most bytes of the column.
 const MaxSize = 1 << 20
 
+// Newest is the newest format that this code reads.
+//
+// Format 1 keeps all entries in the column, as an array. Format 2 adds rows, and the entries for which
+// [Entry.Format] is 2. Its member "steps" is an object, so that a reader of format 1 fails instead of
+// dropping what it does not know.
+const Newest = 2
+
+// ErrNewerFormat reports a column whose format is above [Newest].
+var ErrNewerFormat = errors.New("a newer release of settle has stored the job's steps")
+
 // HeadLength is the number of characters in a [Head].
 const HeadLength = 24
 
-// Head returns the start of the column, which includes [Log].Revision.
+// Head returns the start of the column, which includes [Header].Revision.
 func Head[T string | []byte](column T) string { return fmt.Sprintf("%.*s", HeadLength, column) }
 
-// NewRevision returns a value for [Log].Revision.
+// NewRevision returns a value for [Header].Revision.
 func NewRevision() string { return rand.Text()[:12] }
 
-// The kinds of entry.
-const (
-	Step  = "step"
-	Loop  = "loop"
-	Sleep = "sleep"
-	// Await is a wait for a signal. It is named by [SignalName], and keeps the signal's value.
-	Await = "await"
-	// Signal is a signal that the handler has not awaited yet. Its entry later becomes an Await.
-	Signal = "signal"
-	// Children is a call of child jobs.
-	Children = "children"
-)
-
-// Log holds the stored steps of one job, in the order in which they were first stored.
-type Log struct {
+// Header has the first members of the column.
+type Header struct {
 	// Revision is a random text that identifies one write. It must be the first field.
 	Revision string `json:"rev,omitempty"`
 	// HasChildren reports that the job has started child jobs. It outlasts their entries.
 	HasChildren bool `json:"children,omitempty"`
-	// Resumed reports that a job with children was resumed or redriven since its worker last wrote the column.
+	// Resumed reports that the job was resumed or redriven since its worker last wrote the column. Only a
+	// job with children or a Format gets this flag.
 	Resumed bool `json:"resumed,omitempty"`
+	// Format is the number of the format, or 0 for format 1.
+	Format int `json:"format,omitempty"`
 	// Seed is the text from which idempotency keys are derived. It is stored, because a redrive can
 	// change the values from which it was computed.
-	Seed    string  `json:"seed"`
-	Entries []Entry `json:"steps,omitempty"`
-	// Begun has the scope of each step that has begun but has no entry, by name.
-	Begun map[string]string `json:"begun,omitempty"`
+	Seed string `json:"seed"`
 }
 
-// SQL reads and writes the first members of the column as text. Both are within its first FlagsLength characters.
+// SQL reads and writes the header as text. It finds these within the first FlagsLength characters, except
+// FormatText behind both other flags.
 const (
 	HasChildrenText = `"children":true`
 	ResumedText     = `"resumed":true`
+	FormatText      = `"format":`
 	FlagsLength     = 60
 )
 
-// Retired is the scope in [Log].Begun of a step whose entry was dropped with its iteration.
-const Retired = "-"
+// Log is the content of the column.
+type Log struct {
+	Header
+	// Entries are in the order in which they were first stored. Open waits are always among them.
+	Entries []Entry
+	// Marks are the entries of the kinds [Begun] and [Retired], which only a worker needs.
+	Marks []Entry
+	// Rows refers to the job's other entries and marks.
+	Rows Rows
+}
+
+// Rows identifies the rows of a job in the side table.
+type Rows struct {
+	ID    string `json:"id,omitempty"` // random; rows of the job with another ID are ignored
+	Count int    `json:"rows,omitempty"`
+}
+
+// column is the stored form of a Log. S is []Entry in format 1, and steps in format 2.
+type column[S any] struct {
+	Header
+	Steps S `json:"steps,omitzero"`
+	// Begun has the marks of format 1: the scope of each name, or retiredScope.
+	Begun map[string]string `json:"begun,omitempty"`
+}
+
+type steps struct {
+	// Kind is [Step] if there are rows. SQL searches for that text to find a job that has stored a step.
+	Kind string `json:"kind,omitempty"`
+	Rows
+	Entries []Entry `json:"entries,omitempty"`
+}
+
+const retiredScope = "-"
 
 // Encode returns the column. Its error matches record.ErrTooLarge if the column exceeds [MaxSize].
-func (l Log) Encode() (string, error) { return encode(l) }
-
-// encode returns v as JSON in ASCII.
-func encode(v any) (string, error) {
-	text, err := json.Marshal(v)
+func (l Log) Encode() (string, error) {
+	text, err := json.Marshal(l.stored())
 	if err != nil {
 		return "", err
 	}
 	return record.EncodeValid(text, MaxSize)
 }
 
-// Entry is one finished step, a loop that has finished at least one iteration, a wait or a signal.
-type Entry struct {
-	Name       string          `json:"name"`
-	Kind       string          `json:"kind"`
-	At         time.Time       `json:"at"`                   // when it was last stored
-	Value      json.RawMessage `json:"value,omitempty"`      // the result, the cursor or the signal
-	Iterations int             `json:"iterations,omitempty"` // finished iterations of a loop
-	More       bool            `json:"more,omitempty"`       // the loop is unfinished
-	Until      time.Time       `json:"until,omitzero"`       // the end of a sleep, or the deadline of an Await
-
-	// Earlier releases do not write these fields, and remove them when they store a step.
-	Scope  string `json:"scope,omitempty"`  // the loop iteration that it belongs to, or "/"
-	Parent string `json:"parent,omitempty"` // the Name of the enclosing step in that scope, if any
-
-	Result json.RawMessage `json:"result,omitempty"` // the job's result, if the step has set it
-	// Loss says which part of the result or cursor JSON has lost. Damaged then has the rest, and Value is
-	// empty, so that a release without these fields cannot replay it.
-	Loss    string          `json:"loss,omitempty"`
-	Damaged json.RawMessage `json:"damaged,omitempty"`
-
-	// WaitsAfter is the latest run that has stopped at this Await or Children.
-	WaitsAfter Run `json:"waits_after,omitzero"`
-
-	Received time.Time `json:"received,omitzero"`   // when the signal arrived
-	TimedOut bool      `json:"timed_out,omitempty"` // the Await has ended without its signal
-
-	Batch  string `json:"batch,omitempty"`  // of the children; empty if there are none
-	Count  int    `json:"count,omitempty"`  // of the children
-	Digest string `json:"digest,omitempty"` // of their arguments
-	Revive bool   `json:"revive,omitempty"` // the job was resumed, and its failed children are yet to run again
+func (l Log) stored() any {
+	if l.Format > 1 {
+		s := steps{Rows: l.Rows, Entries: slices.Concat(l.Entries, l.Marks)}
+		if l.Rows.Count > 0 {
+			s.Kind = Step
+		}
+		return column[*steps]{Header: l.Header, Steps: &s}
+	}
+	c := column[[]Entry]{Header: l.Header, Begun: make(map[string]string, len(l.Marks))}
+	for _, e := range l.Entries {
+		e.Position = 0
+		c.Steps = append(c.Steps, e)
+	}
+	for _, mark := range l.Marks {
+		c.Begun[mark.Name] = cmp.Or(mark.Scope, retiredScope)
+	}
+	return c
 }
 
 // Parse decodes the column. An empty column is an empty log.
-func Parse(column []byte) (l Log, err error) {
-	if len(column) == 0 {
-		return l, nil
+func Parse(stored []byte) (Log, error) {
+	if len(stored) == 0 {
+		return Log{}, nil
 	}
-	if err := json.Unmarshal(column, &l); err != nil {
+	var c column[json.RawMessage]
+	var s steps
+	err := json.Unmarshal(stored, &c)
+	switch {
+	case c.Format > Newest:
+		return Log{}, fmt.Errorf("%w, in format %d; upgrade this program", ErrNewerFormat, c.Format)
+	case err != nil, c.Steps == nil:
+	case c.Format > 1:
+		err = json.Unmarshal(c.Steps, &s)
+	default:
+		err = json.Unmarshal(c.Steps, &s.Entries)
+	}
+	if err != nil {
 		return Log{}, fmt.Errorf("the stored steps are unreadable: %w", err)
+	}
+	l := Log{Header: c.Header, Rows: s.Rows}
+	l.Add(s.Entries...)
+	for _, name := range slices.Sorted(maps.Keys(c.Begun)) {
+		if scope := c.Begun[name]; scope == retiredScope {
+			l.Add(Entry{Name: name, Kind: Retired})
+		} else {
+			l.Add(Entry{Name: name, Kind: Begun, Scope: scope})
+		}
 	}
 	return l, nil
 }
 
-// Find returns the entry with the name.
+// Add appends each entry to Entries or Marks.
+func (l *Log) Add(entries ...Entry) {
+	for _, e := range entries {
+		if e.IsMark() {
+			l.Marks = append(l.Marks, e)
+		} else {
+			l.Entries = append(l.Entries, e)
+		}
+	}
+}
+
+// Find returns the entry with the name, if it is among Entries.
 func (l Log) Find(name string) (Entry, bool) {
 	if i := l.Index(name); i >= 0 {
 		return l.Entries[i], true
@@ -126,34 +174,7 @@ func (l Log) Find(name string) (Entry, bool) {
 	return Entry{}, false
 }
 
-// Index returns the position of the entry with the name, or -1.
+// Index returns the index of the entry with the name, or -1.
 func (l Log) Index(name string) int {
 	return slices.IndexFunc(l.Entries, func(e Entry) bool { return e.Name == name })
-}
-
-// Status describes the entry to an operator.
-func (e Entry) Status() string {
-	switch {
-	case e.Kind == Sleep && time.Until(e.Until) > 0:
-		return "sleeps until " + e.Until.UTC().Format(time.RFC3339)
-	case e.Kind == Sleep:
-		return "slept until " + e.Until.UTC().Format(time.RFC3339)
-	case !e.Received.IsZero():
-		return "received at " + e.Received.UTC().Format(time.RFC3339)
-	case e.TimedOut:
-		return "timed out at " + e.Until.UTC().Format(time.RFC3339)
-	case e.Kind == Await:
-		return "waits for its signal until " + e.Until.UTC().Format(time.RFC3339)
-	case e.Kind == Children && e.Count == 1:
-		return "started 1 child job"
-	case e.Kind == Children:
-		return fmt.Sprintf("started %d child jobs", e.Count)
-	case e.Loss != "":
-		return "ran, but its result lost data in JSON"
-	case e.More:
-		return fmt.Sprintf("unfinished after iteration %d", e.Iterations)
-	case e.Kind == Loop:
-		return fmt.Sprintf("finished after iteration %d", e.Iterations)
-	}
-	return "finished"
 }

@@ -13,21 +13,40 @@ import (
 var ErrInTransaction = fmt.Errorf("steps cannot run in a transactional or inbox handler, because its rollback would not undo them (%w); "+
 	"use a queue and a handler without a transaction, and write to the database in job.StepTx", errors.ErrUnsupported)
 
-// Store reads and writes the column of one delivery. Its errors match settle.ErrLeaseLost if the
-// delivery no longer holds its job. Calls of Load and Swap must not overlap.
+// Store reads and writes the steps of one delivery. Its errors match settle.ErrLeaseLost if the
+// delivery no longer holds its job. Calls of its methods that do I/O must not overlap.
 type Store interface {
 	// Load returns the column. It may first store a seed for a job that has no steps.
 	Load(ctx context.Context) ([]byte, error)
+	// LoadRows returns the Entry of each of the job's rows with the given [Rows].ID, in any order.
+	LoadRows(ctx context.Context, rowsID string) ([][]byte, error)
+	// CheckRows returns nil if the job can have rows, and otherwise an error that names the remedy.
+	CheckRows(ctx context.Context) error
 	// Seed returns the seed for a column that has none.
 	Seed() string
-	// Swap writes a revision if the column has the head that its patch expects, and returns the column's [Head]
+	// Swap applies w if the column has the head that w expects, and returns the column's [Head]
 	// afterwards. It writes in tx, an engine.Execer. If tx is nil, it commits before it returns. A cancelled job then
-	// still keeps the revision, and Swap returns its head together with the error.
-	Swap(ctx context.Context, tx any, next *Revision) (head string, err error)
+	// still keeps the write, and Swap returns its head together with the error.
+	Swap(ctx context.Context, tx any, w *Write) (head string, err error)
 	// Retryable reports whether err, which may be nil, is an outage or a rejected login that the lease
 	// has outlasted so far.
 	Retryable(err error) bool
+	// LockLimit returns how long a step's transaction may be kept open by another step that waits for it.
+	LockLimit() time.Duration
 }
+
+// Write is one change of a job's steps. All its parts commit together.
+type Write struct {
+	OldHead string // the [Head] that the column must have
+	Column  string // the whole new column
+
+	RowsID string   // see [Rows].ID
+	Delete []string // the keys of the rows to delete, before Insert is applied
+	Insert []Row
+}
+
+// Head returns the [Head] of the new column.
+func (w *Write) Head() string { return Head(w.Column) }
 
 // Limiter is implemented by a [Store] that knows how slow its database is.
 type Limiter interface {

@@ -104,14 +104,10 @@ func (r Reader) pending(ctx context.Context, id string) (jobs []sqlq.Job, err er
 // StepStatus describes an entry of a job's steps. Unlike Entry.Status, it does not say that an ended job waits.
 func StepStatus(job *sqlq.Job, e steplog.Entry) string {
 	hasEnded := job.Status == sqlq.JobDead || job.Status == sqlq.JobCompleted
-	if hasEnded && isOpenAwait(e) {
+	if hasEnded && e.IsOpenAwait() {
 		return "no signal before the job ended"
 	}
 	return e.Status()
-}
-
-func isOpenAwait(e steplog.Entry) bool {
-	return e.Kind == steplog.Await && e.Received.IsZero() && !e.TimedOut
 }
 
 func (r Reader) readCalls(ctx context.Context, log steplog.Log, t *Tree) error {

@@ -44,7 +44,7 @@ func (u Undelivered) Text() string {
 func (r Reader) readSignals(ctx context.Context, job string, log steplog.Log, t *Tree) error {
 	var names []string
 	for _, e := range log.Entries {
-		if name, _ := steplog.SplitSignalName(e.Name); isOpenAwait(e) && len(names) < maxSignals && !slices.Contains(names, name) {
+		if name, _ := steplog.SplitSignalName(e.Name); e.IsOpenAwait() && len(names) < maxSignals && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
@@ -103,7 +103,7 @@ func (s Signal) Check() error {
 func Awaited(job *sqlq.Job) (all []Signal) {
 	log, _ := steplog.Parse(job.Steps) // Accepts reports unreadable steps
 	for _, e := range log.Entries {
-		if name, round := steplog.SplitSignalName(e.Name); isOpenAwait(e) {
+		if name, round := steplog.SplitSignalName(e.Name); e.IsOpenAwait() {
 			all = append(all, Signal{Name: name, Round: round})
 		}
 	}

@@ -52,8 +52,7 @@ type core struct {
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
 	stepCommits   database.GroupCommit[struct{}, *stepWrite]
-	compression   atomic.Pointer[[]driver.Step] // precede a large write of steps; nil until [core.loadCompression]
-	role          atomic.Pointer[string]        // of its connections; nil until [core.loadRole] has read it
+	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
 
 	expiryFailures *symptom.Reporter // of deleting expired key holds
 	expirySize     purgepass.Sizer

@@ -1,11 +1,9 @@
 package consume
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -44,15 +42,14 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 	if s.transactional || database.HandlerHasTx(ctx) { // the latter is an inbox's
 		return nil, settle.Permanent(fmt.Errorf("%s: %w", s.source, steplog.ErrInTransaction))
 	}
-	initial, err := json.Marshal(steplog.Log{Revision: steplog.NewRevision(), Seed: st.Seed()})
+	text, err := steplog.Log{Header: steplog.Header{Revision: steplog.NewRevision(), Seed: st.Seed()}}.Encode()
 	if err != nil {
 		return nil, err
 	}
 	ctx = s.background.Replace(ctx)
-	if err := cmp.Or(s.loadRole(ctx), s.loadCompression(ctx)); err != nil {
+	if err := s.loadRole(ctx); err != nil {
 		return nil, st.explain(err)
 	}
-	text := string(initial)
 	var stored string
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
 		if st.r.Attempt > 1 || st.r.Snoozes > 0 { // the job probably has steps
@@ -62,12 +59,31 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 			return found, err
 		}
 		stored = text
-		if found, err = st.write(ctx, nil, vs, steplog.Whole("", text)); err == nil && !found {
+		if found, err = st.write(ctx, nil, vs, &steplog.Write{Column: text}); err == nil && !found {
 			stored, found, err = st.read(ctx, nil, vs, false)
 		}
 		return found, err
 	})
 	return []byte(stored), err
+}
+
+// LoadRows implements [steplog.Store].
+func (st *stepStore) LoadRows(ctx context.Context, _ string) ([][]byte, error) {
+	return nil, st.CheckRows(ctx)
+}
+
+// CheckRows implements [steplog.Store].
+func (st *stepStore) CheckRows(context.Context) error {
+	return fmt.Errorf("the database has no table of steps: %w", errors.ErrUnsupported)
+}
+
+// LockLimit implements [steplog.Store]. With a single writer, a transaction also holds back the renewals of all leases.
+func (st *stepStore) LockLimit() time.Duration {
+	q := st.r.sess.queue
+	if q.DB.OneWriter {
+		return schema.LeaseOf(&q.Table) / 3
+	}
+	return schema.LeaseOf(&q.Table) * 9 / 10
 }
 
 // Seed implements [steplog.Store]. The seed derives from what the enqueue stored, so a
@@ -85,14 +101,14 @@ func (st *stepStore) Seed() string {
 	return fmt.Sprintf("%.16x", h.Sum(nil))
 }
 
-// Swap implements [steplog.Store]. It sends only the patch, but the server rewrites the whole column.
-func (st *stepStore) Swap(ctx context.Context, tx any, next *steplog.Revision) (head string, err error) {
+// Swap implements [steplog.Store].
+func (st *stepStore) Swap(ctx context.Context, tx any, next *steplog.Write) (head string, err error) {
 	s := st.r.sess
 	ctx = s.background.Replace(ctx)
 	within, _ := tx.(driver.Execer)
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
 		err = s.withOwnRole(ctx, within, func() (err error) {
-			head, found, err = st.replace(ctx, within, vs, next.Patch, next)
+			head, found, err = st.replace(ctx, within, vs, next)
 			return err
 		})
 		return found, err
@@ -101,7 +117,7 @@ func (st *stepStore) Swap(ctx context.Context, tx any, next *steplog.Revision) (
 		st.r.recorder.countStep()
 	}
 	if within == nil && (errors.Is(err, settle.ErrCancelled) || errors.Is(err, settle.ErrLeaseLost)) {
-		kept, keepErr := st.keepIfCancelled(ctx, next.Patch)
+		kept, keepErr := st.keepIfCancelled(ctx, next)
 		if err = errors.Join(err, keepErr); kept {
 			head = next.Head()
 		}
@@ -109,10 +125,10 @@ func (st *stepStore) Swap(ctx context.Context, tx any, next *steplog.Revision) (
 	return head, err
 }
 
-// replace applies a patch whose result is next, and returns the column's head afterwards. found is false if
+// replace applies a write, and returns the column's head afterwards. found is false if
 // the row has lost the fence in vs, or its steps.
-func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.Values, p steplog.Patch, next *steplog.Revision) (head string, found bool, err error) {
-	found, err = st.write(ctx, tx, vs, p)
+func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.Values, next *steplog.Write) (head string, found bool, err error) {
+	found, err = st.write(ctx, tx, vs, next)
 	switch {
 	case err != nil:
 		return "", false, err
@@ -120,18 +136,15 @@ func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.V
 		return next.Head(), true, nil
 	}
 	column, found, err := st.read(ctx, tx, vs, false)
-	if err == nil && p.OldSize > 0 && steplog.Head(column) == p.OldHead { // an operator or a trigger has edited it
-		return st.replace(ctx, tx, vs, steplog.Whole(p.OldHead, next.Text()), next)
-	}
 	return steplog.Head(column), found, err
 }
 
 // keepIfCancelled stores a step that has finished while its job was cancelled, so that a resumed job does not
 // repeat it. It changes nothing if the job is in another state, or if anyone else has written its steps.
-func (st *stepStore) keepIfCancelled(ctx context.Context, p steplog.Patch) (kept bool, err error) {
+func (st *stepStore) keepIfCancelled(ctx context.Context, w *steplog.Write) (kept bool, err error) {
 	s := st.r.sess
 	vs := s.valuesOf(st.r)
-	vs.Patch = schema.ValuesOfPatch(p)
+	vs.Steps = schema.ValuesOfSteps(w)
 	write := s.stmts.Steps.WriteCancelled
 	err = st.run(ctx, nil, driver.Step{SQL: write.SQL, Args: write.Args(&vs), ByID: true, Touched: func(rows int64) { kept = rows > 0 }})
 	return kept && err == nil, err

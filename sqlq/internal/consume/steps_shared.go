@@ -14,36 +14,35 @@ import (
 
 // This file lets the steps of concurrent jobs share a statement and a commit. A shared transaction
 // only reports which rows it has written. Every other row is written again alone, which finds out
-// whether it is locked, rejected or lost. That is safe, because a patch applies to one revision.
+// whether it is locked, rejected or lost. That is safe, because a write applies to one revision.
 
 // stepWrite is one row's part of a shared transaction.
 type stepWrite struct {
-	values  schema.Values // the fence and the patch
-	oldSize int
+	values  schema.Values // the fence and the column
 	written bool
 }
 
-// write applies a patch in tx, or in a durable transaction if tx is nil. It reports whether the row
-// had the fence in vs and the column that the patch expects.
-func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Values, p steplog.Patch) (written bool, err error) {
+// write applies w in tx, or in a durable transaction if tx is nil. It reports whether the row
+// had the fence in vs and the column that w expects.
+func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Values, w *steplog.Write) (written bool, err error) {
 	s := st.r.sess
-	vs.Patch = schema.ValuesOfPatch(p)
-	alone := func() error { return st.run(ctx, tx, s.compressing(p.OldSize, s.writeStepsOne(vs, &written))...) }
-	if tx != nil || st.failed || p.Size() > database.MaxSharedCall || !s.sharesSteps() {
+	vs.Steps = schema.ValuesOfSteps(w)
+	alone := func() error { return st.run(ctx, tx, s.writeStepsOne(vs, &written)) }
+	if tx != nil || st.failed || len(w.Column) > database.MaxSharedCall || !s.sharesSteps() {
 		err = alone()
 		return written, err
 	}
 	var mine *stepWrite
 	shared, err := database.CommitInGroup(ctx, &s.stepCommits, struct{}{}, database.GroupCall[*stepWrite]{
 		Parallel: min(concurrentCalls, database.ParallelCommits(s.queue.DB)),
-		Size:     p.Size() + steplog.HeadLength,
+		Size:     len(w.Column) + steplog.HeadLength,
 		MaxSize:  database.MaxSharedSize,
 		Alone:    alone,
 		Commit: func(ctx context.Context, parts func() []*stepWrite) error {
 			return s.tasks.do(func(context.Context) error { return s.commitSteps(ctx, parts) })
 		},
 		Join: func() *stepWrite {
-			mine = &stepWrite{values: *vs, oldSize: p.OldSize}
+			mine = &stepWrite{values: *vs}
 			return mine
 		},
 	})
@@ -86,13 +85,11 @@ func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error
 	var writes []*stepWrite
 	err := db.Batch(ctx, db.Durable, func() (statements []driver.Step) {
 		writes = parts()
-		largest := 0
 		for _, w := range writes {
 			w.written = false
-			largest = max(largest, w.oldSize)
 		}
 		if len(writes) > 0 && s.stmts.Steps.WriteMany != nil {
-			return s.compressing(largest, s.writeStepsMany(writes))
+			return []driver.Step{s.writeStepsMany(writes)}
 		}
 		for _, w := range writes {
 			statements = append(statements, s.writeStepsOne(&w.values, &w.written))
@@ -112,7 +109,7 @@ func (s *core) writeStepsMany(writes []*stepWrite) driver.Step {
 	st := s.stmts.Steps.WriteMany
 	rows := make([][]any, len(writes))
 	for i, w := range writes {
-		rows[i] = slices.Concat([]any{w.values.ID, w.values.Attempt, w.values.Token}, w.values.Patch[:])
+		rows[i] = slices.Concat([]any{w.values.ID, w.values.Attempt, w.values.Token}, w.values.Steps[:])
 	}
 	vs := s.values()
 	if st.Names(schema.ParamRows) {
@@ -120,7 +117,7 @@ func (s *core) writeStepsMany(writes []*stepWrite) driver.Step {
 	} else {
 		lists := columnLists(server, rows)
 		vs.Lists = &schema.RowLists{IDs: lists[0], Attempts: lists[1], Tokens: lists[2]}
-		vs.Patch = (*schema.PatchValues)(lists[3:])
+		vs.Steps = (*schema.StepsValues)(lists[3:])
 	}
 	return positionsStep(st, &vs, len(writes), func(n int) { writes[n].written = true })
 }

@@ -66,8 +66,8 @@ const (
 	paramAbsent
 	paramSuperseded
 	paramCutoff
-	paramPatch // the first of [PatchValues], which their lists follow
-	paramCount = paramPatch + 2*Param(len(patchParams))
+	paramSteps // the first of [StepsValues], which their lists follow
+	paramCount = paramSteps + 2*Param(len(stepsParams))
 )
 
 var paramNames = [paramCount]string{
@@ -77,8 +77,7 @@ var paramNames = [paramCount]string{
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups", "batch",
 	"started", "ending", "cut", "state", "result", "report", "endings", "cuts", "states", "results", "reports",
 	"unique", "hold_for", "hold_group", "hold_id", "hold_headers", "absent", "superseded", "cutoff",
-	"old_text", "old_size", "start_text", "prefix_size", "first_text", "skipped_size", "middle_size", "second_text",
-	"old_texts", "old_sizes", "start_texts", "prefix_sizes", "first_texts", "skipped_sizes", "middle_sizes", "second_texts",
+	"old_text", "new_text", "old_texts", "new_texts",
 }
 
 // Statement is SQL with its parameters in the order that the driver expects.
@@ -109,7 +108,7 @@ type Values struct {
 	Lists                    *RowLists     // nil: none
 	Unique                   *UniqueKey    // nil: none
 	Record                   *RecordValues // the values for one row, or their lists; nil: none
-	Patch                    *PatchValues  // like Record
+	Steps                    *StepsValues  // like Record
 }
 
 // UniqueKey is a message's unique key, and the values of the row that holds the key for a period.
@@ -196,8 +195,8 @@ func (v *Values) of(p Param) any {
 	switch {
 	case v.Record != nil && p >= paramRecord && p < ParamRecords+Param(len(v.Record)):
 		return v.Record[int(p-paramRecord)%len(v.Record)]
-	case v.Patch != nil && p >= paramPatch:
-		return v.Patch[int(p-paramPatch)%len(v.Patch)]
+	case v.Steps != nil && p >= paramSteps:
+		return v.Steps[int(p-paramSteps)%len(v.Steps)]
 	case v.Unique != nil && p >= paramUnique:
 		return v.Unique.of(p)
 	case v.Lists != nil:
@@ -287,7 +286,7 @@ func CompileStatement(d Dialect, text string) (*Statement, error) {
 	sql, err := replaceNames(text, func(name string) (string, error) {
 		p := slices.Index(paramNames[:], name)
 		if p < 0 {
-			return "", fmt.Errorf("unknown parameter :%s; valid parameters are %s", name, strings.Join(prefixed(paramNames[:paramPatch]), ", "))
+			return "", fmt.Errorf("unknown parameter :%s; valid parameters are %s", name, strings.Join(prefixed(paramNames[:paramSteps]), ", "))
 		}
 		at := slices.Index(s.Params, Param(p))
 		if at < 0 || !numbered {
