@@ -64,7 +64,8 @@ type Config struct {
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// ManagementURL is the address of the server's management API, such as
 	// "https://user:password@host:15671". With it, consumers warn of policies that can lose or strand
-	// messages, at start and every 5 minutes, and [Broker.DeadLetters] avoids needless copies.
+	// messages, at start and every 5 minutes, and [Broker.DeadLetters] avoids needless copies. A start
+	// waits up to 5 s for the API, and fails if a policy's consumer-timeout is below a handler's timeout.
 	//
 	// The API is only read, using Dial, and TLS or else the PEM files that the URLs name. Its user
 	// needs the management tag and access to the vhost, with empty permissions. An unavailable API is

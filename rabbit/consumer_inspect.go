@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,9 +35,10 @@ type sourceState struct {
 	// noCrashQueue is when Depth last found no crash queue, or nil.
 	noCrashQueue atomic.Pointer[time.Time]
 
-	info     atomic.Pointer[queueInfo]  // of a queue declared elsewhere; nil until it is probed
-	reported atomic.Pointer[queueInfo]  // the info that warnings were last reported for
-	shown    atomic.Pointer[shownQueue] // the queue as the management API last showed it, or nil
+	info     atomic.Pointer[queueInfo]     // of a queue declared elsewhere; nil until it is probed
+	reported atomic.Pointer[queueInfo]     // the info that warnings were last reported for
+	shown    atomic.Pointer[shownQueue]    // the queue as the management API last showed it, or nil
+	timeouts atomic.Pointer[shownTimeouts] // nil until the management API has answered
 
 	silent          silentTargets
 	keepaliveFailed lastTime
@@ -102,7 +102,10 @@ func (o *opening) inspect(ctx context.Context) error {
 	if err := o.inspectQueue(ctx); err != nil {
 		return err
 	}
-	if err := cmp.Or(o.checkSingleActive(), o.checkTimeout(o.decl.ch.server)); err != nil {
+	if err := o.checkSingleActive(); err != nil {
+		return err
+	}
+	if err := o.inspectTimeout(ctx); err != nil {
 		return err
 	}
 	if err := o.inspectRoute(ctx); err != nil {
@@ -124,25 +127,6 @@ func (s *settings) checkSingleActive() error {
 	}
 	return s.configError("Settings.SingleActiveConsumer", "the queue exists without x-single-active-consumer, so several consumers would be active",
 		"remove the setting; or drain and delete the queue, and give its Settings to every process that calls Prepare")
-}
-
-// checkTimeout rejects a handler timeout that the consumer timeout would cut short. If the queue's type
-// is hidden, the source's type decides.
-func (s *settings) checkTimeout(server version) error {
-	most := s.timeout(server)
-	setting, timeout := "Timeout", s.reg.Timeout
-	if s.reg.JobTimeout > timeout {
-		setting, timeout = "job.Timeout", s.reg.JobTimeout
-	}
-	if timeout <= most || server.atLeast(4, 3) && !s.isQuorum() && s.consumerTimeout == 0 {
-		return nil
-	}
-	fix := "lower it; or raise consumer_timeout on the server, and set the source's ConsumerTimeout to its value"
-	if most == s.queueTimeout(server) {
-		fix = "lower it, or replace the queue with one that has a higher " + timeoutArgument
-	}
-	return s.configError(setting, fmt.Sprintf("%v exceeds the consumer timeout of %v, after which the server redelivers a running message, "+
-		"so a slow job would never complete", timeout, most), fix)
 }
 
 // inspectQueue probes a queue that was declared elsewhere, and rejects a stream.

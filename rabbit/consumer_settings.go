@@ -17,9 +17,6 @@ import (
 
 // This file holds the settings that all sources share, and validates them without the server.
 
-// defaultConsumerTimeout is the server's default.
-const defaultConsumerTimeout = 30 * time.Minute
-
 // settings combines a source's fields with one registration. Each Check and Open builds its own.
 type settings struct {
 	broker          *Broker
@@ -103,32 +100,6 @@ func (s *settings) traits(server version) settle.Traits {
 		t.Settlers = 2
 	}
 	return t
-}
-
-// timeout returns the consumer timeout, as far as it is known. As on the server, the queue's own value
-// overrides consumer_timeout.
-func (s *settings) timeout(server version) time.Duration {
-	return cmp.Or(s.queueTimeout(server), s.consumerTimeout, defaultConsumerTimeout)
-}
-
-// queueTimeout returns the queue's x-consumer-timeout, or 0 if none is known. Servers before 3.12 ignore
-// that argument.
-func (s *settings) queueTimeout(server version) time.Duration {
-	if !server.atLeast(3, 12) {
-		return 0
-	}
-	if f := s.state.info.Load(); f != nil && f.timeout > 0 {
-		return f.timeout
-	}
-	declared, _ := toField(s.queueSettings.Arguments[timeoutArgument])
-	ms, _ := count(declared)
-	return time.Duration(ms) * time.Millisecond
-}
-
-// timesOut reports whether the consumer timeout applies. From 4.3 on classic queues have none, but a
-// ConsumerTimeout that is set still holds.
-func (s *settings) timesOut(server version) bool {
-	return !server.atLeast(4, 3) || s.isQuorum() || s.typeUnknown() || s.consumerTimeout > 0
 }
 
 // needsCopies reports whether any verdict needs a copy.

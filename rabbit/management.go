@@ -31,6 +31,8 @@ type management struct {
 	vhost  string
 	client *http.Client
 	health outage.Check // shared by all sources, so that an outage is one warning
+
+	openWait time.Duration // how long a session waits for the API before it opens
 }
 
 // newManagement returns the client for Config.ManagementURL, or nil if that is empty.
@@ -55,9 +57,10 @@ func newManagement(config *Config, nodes []node) (*management, *urlProblem) {
 	login := u.User
 	u.User = nil
 	return &management{
-		base:  strings.TrimSuffix(strings.TrimRight(u.String(), "/"), "/api"),
-		login: login,
-		vhost: nodes[0].uri.Vhost,
+		base:     strings.TrimSuffix(strings.TrimRight(u.String(), "/"), "/api"),
+		login:    login,
+		vhost:    nodes[0].uri.Vhost,
+		openWait: maxPolicyWait,
 		client: &http.Client{
 			Transport:     transport,
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle/internal/backend"
 )
@@ -18,6 +19,9 @@ type usedQueues struct {
 	deadLetter    string // may be empty
 	maxAttempts   int    // 0 if there is no limit, or if it is unknown
 	copiesRetries bool   // retries do not count toward the delivery limit; false if that is unknown
+
+	handlerTimeout time.Duration // 0 if there is none, or if it is unknown
+	server         version       // set with handlerTimeout
 }
 
 func (u usedQueues) isWaitQueue(name string) bool {
@@ -47,6 +51,9 @@ func (u usedQueues) hazards(q, consumed *managedQueue) (all []hazard) {
 	}
 	if q.limitedByPolicy("expires") {
 		all = append(all, hazard{"expires", "deletes an unused queue with its messages"})
+	}
+	if after := q.consumerTimeout(u.server).after; q.Name == u.consumed && q.limitedByPolicy(timeoutKey) && 0 < after && after < u.handlerTimeout {
+		all = append(all, hazard{timeoutKey, "redelivers running messages before the handler's timeout"})
 	}
 	all = append(all, overflowHazards(q)...)
 	ttl := q.limitedByPolicy("message-ttl")

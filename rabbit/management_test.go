@@ -70,6 +70,7 @@ func TestManagement_FailureIsOneWarning(t *testing.T) {
 			case <-r.Context().Done():
 			}
 		}))
+		b.management.openWait = time.Millisecond
 		queue, _ := rawQueue(t, url, nil)
 		serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{}, acks).opened(1)
 		close(started)

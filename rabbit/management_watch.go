@@ -35,6 +35,7 @@ func (c *consumer) noteShown(ctx context.Context, queues []managedQueue) error {
 	if i < 0 {
 		return nil
 	}
+	c.settings.noteTimeouts(queues, c.ch.server)
 	shown := &shownQueue{hasRoute: c.policy.declaresRoute, limit: queues[i].deliveryLimit(c.ch.server)}
 	if route := queues[i].deadLetterRoute(); route != nil && !shown.hasRoute {
 		at := c.settings.declarer()
@@ -61,6 +62,8 @@ func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter
 	defer reporter.Set()
 	began := time.Now()
 	used := usedQueues{consumed: s.queue, deadLetter: s.reg.DeadLetter, maxAttempts: s.reg.MaxAttempts, copiesRetries: s.counted()}
+	_, used.handlerTimeout = s.handlerTimeout()
+	used.server = c.ch.server
 	var reported []backend.Risk
 	var levels expiringLevels
 	for ctx.Err() == nil {

@@ -81,10 +81,11 @@ type QuorumQueue struct {
 	// AckEach sends one ack frame per delivery. By default, deliveries that are acked together share
 	// one basic.ack with the multiple flag if no older delivery is unsettled, which is faster.
 	AckEach bool
-	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
-	// reach it is split into steps. A longer Options.Timeout fails the start. The default
-	// is 30 minutes. The queue's x-consumer-timeout overrides it, as on the server. Before RabbitMQ 4.3
-	// only Settings can show that argument.
+	// ConsumerTimeout must match the server's consumer_timeout, or the consumer-timeout of the queue's
+	// policy. An in-process delay that would reach it is split into steps. A longer Options.Timeout
+	// fails the start. The lowest of this field, the queue's x-consumer-timeout and its policy applies,
+	// or else 30 minutes. Only Config.ManagementURL shows a policy, and before RabbitMQ 4.3 an argument
+	// that is not in Settings.
 	ConsumerTimeout time.Duration
 	// CountHeader is the header that carries the attempt count. The default is [CountHeader].
 	CountHeader string
