@@ -111,7 +111,9 @@ type Queue interface {
 	//   - Give the copy the message's ID, key, headers, properties and whole body, and reset its
 	//     attempt count.
 	//   - Call [Query.Tell] once for each ActionRedrive or ActionDelete: with nil on success, or with
-	//     the reason why the dead letter remains. One failure does not stop the others.
+	//     the reason why the dead letter remains. One failure does not stop the others. If the
+	//     copy may have arrived or the deletion may have been applied, and only then, the error
+	//     must match [settle.ErrUnconfirmed].
 	//   - Leave other dead letters unchanged, without spending an attempt if the broker allows that.
 	//   - Call visit, Tell and OnRisk on the goroutine that called Walk. The visitor may retain the
 	//     Letter.
@@ -232,7 +234,7 @@ type Query struct {
 	// [RedriveEdited]. Do not reuse the slice after a failed redrive, whose send may still be reading it.
 	Body []byte
 	// Done, if set, is called after each redrive or deletion: with nil on success, or with the reason
-	// why the dead letter remains.
+	// why the dead letter remains. An error that matches [settle.ErrUnconfirmed] means an unknown result.
 	Done func(*Letter, error)
 	// Destination, if set, returns where the visitor is going to redrive a dead letter, without side
 	// effects. A queue may call it before any visit, to fail with [ErrMayLoseData] before anything

@@ -46,6 +46,7 @@ type Edit struct {
 //
 // The error matches [ErrNotFound] if there is no such dead letter, [errors.ErrUnsupported] if
 // [CanEdit] is false, and [settle.ErrExpired] if the message would return to the queue where it expired.
+// It matches [settle.ErrUnconfirmed] if the edited message may have been redriven.
 func RedriveEdited(ctx context.Context, q Queue, id string, e Edit) error {
 	if !CanEdit(q) {
 		return fmt.Errorf("%s: editing dead letters is not supported here; publish a corrected message and delete the dead letter: %w", q.Name(), errors.ErrUnsupported)
@@ -64,7 +65,7 @@ func RedriveEdited(ctx context.Context, q Queue, id string, e Edit) error {
 		l.To = cmp.Or(e.To, l.To)
 		return ActionRedrive
 	})
-	if err != nil && result != nil {
+	if err != nil && result != nil && !errors.Is(result, settle.ErrUnconfirmed) {
 		return err
 	}
 	return result

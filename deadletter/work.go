@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ops/search"
 )
 
@@ -16,7 +17,8 @@ var ErrNotFound = errors.New("deadletter: dead letter not found")
 
 const (
 	defaultPage = 100
-	maxRefusals = 100 // kept in a Result
+	maxRefusals = 100  // kept in a Result
+	maxUnknowns = 1000 // likewise; more than any backend has in flight
 )
 
 // List returns a page of dead letters and the value of Query.After for the next page, which is empty
@@ -118,6 +120,12 @@ type Result struct {
 	Refused  int       // dead letters that failed and remain in the queue
 	Refusals []Refusal // the first 100 failures
 
+	// Unknown counts the dead letters whose redrive or deletion the server did not confirm, as when the
+	// connection is lost. Such a message may have been redriven and still be a dead letter, so that another
+	// redrive runs it twice. Unknowns has the first 1,000; each error says what is known.
+	Unknown  int
+	Unknowns []Refusal
+
 	// Batches has the first 100 distinct values of Letter.Batch among Done. A batch that has finished does not notice
 	// the redrive of a member.
 	Batches []string
@@ -128,7 +136,7 @@ type Result struct {
 	ReadableReason string
 }
 
-// Refusal is the failure to redrive or delete one dead letter.
+// Refusal is the failure to redrive or delete one dead letter, or to confirm that.
 type Refusal struct {
 	ID  string // its Letter.ID
 	Err error
@@ -140,9 +148,10 @@ type Refusal struct {
 // An expired message ([Letter].Expired) does not return to its original queue, where it would run. It
 // remains, and is counted in Result.Expired. To run it all the same, set Filter.Cause to "expired".
 //
-// An error means that the call ended early. The result is still accurate, and another call continues
-// with the rest. After a crash or an error, a few messages may arrive twice. If ctx is cancelled, a
-// table gives its current transaction 5 s to finish, so that it is counted.
+// An error means that the call ended early, or that Result.Unknown is not zero. The result is still
+// accurate, and another call continues with the rest. After a crash or an unknown result, a few messages
+// may then arrive twice. If ctx is cancelled, a table gives its current transaction 5 s to finish, so
+// that it is counted.
 func Redrive(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	query := Query{Filter: f}
 	destination := func(l *Letter) string { return cmp.Or(o.To, l.To) }
@@ -197,12 +206,18 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 		return r, err
 	}
 	query.Done = func(l *Letter, err error) {
-		if err == nil {
+		switch {
+		case err == nil:
 			r.Done++
 			if l.Batch != "" && len(r.Batches) < maxBatches && !slices.Contains(r.Batches, l.Batch) {
 				r.Batches = append(r.Batches, l.Batch)
 			}
-		} else {
+		case errors.Is(err, settle.ErrUnconfirmed):
+			r.Unknown++
+			if len(r.Unknowns) < maxUnknowns {
+				r.Unknowns = append(r.Unknowns, Refusal{ID: l.ID, Err: err})
+			}
+		default:
 			r.Refused++
 			if len(r.Refusals) < maxRefusals {
 				r.Refusals = append(r.Refusals, Refusal{ID: l.ID, Err: err})
@@ -226,6 +241,9 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 		}
 		return action
 	})
+	if err == nil && r.Unknown > 0 {
+		err = fmt.Errorf("%s: letter %q: %w", q.Name(), r.Unknowns[0].ID, r.Unknowns[0].Err)
+	}
 	return r, err
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -12,6 +13,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
 // A walk applies its actions in batches of this size.
@@ -19,6 +22,9 @@ const (
 	walkBatch      = 100
 	walkBatchBytes = 4 << 20
 )
+
+// copyGrace is how long a cancelled walk waits for the copies in flight, so that their result is known.
+const copyGrace = 5 * time.Second
 
 // DeadLetters returns the dead-letter queue (DLQ) on a topic, for use with package deadletter.
 //
@@ -256,9 +262,12 @@ func (w *walk) apply(ctx context.Context, actions []walkAction) {
 			sent = append(sent, a)
 		}
 	}
-	sending, cancel := context.WithTimeout(ctx, 3*w.broker.config.OperationTimeout)
+	sending, cancel := ctxtime.Detach(ctx, 3*w.broker.config.OperationTimeout, copyGrace)
 	defer cancel()
 	for i, err := range w.broker.produce(placed(sending, byOrigin), copies) {
+		if errors.Is(err, settle.ErrUnconfirmed) {
+			err = backend.UnconfirmedRedrive(err)
+		}
 		sent[i].err = err
 	}
 	var positions []position
@@ -272,8 +281,13 @@ func (w *walk) apply(ctx context.Context, actions []walkAction) {
 	marking, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.broker.config.OperationTimeout)
 	defer cancel()
 	for i, err := range w.removals.mark(marking, w.log, positions) {
-		if err != nil { // not wrapped: even a permanent error must end the walk, or each further copy would be a duplicate
-			done[i].err = fmt.Errorf("%s: letter %q is still listed, although any copy was sent: %v", w.Name(), done[i].letter.ID, err)
+		// Neither result is permanent. The walk must end, or each further copy would be a duplicate.
+		switch a := done[i]; {
+		case err == nil:
+		case a.copy != nil || errors.Is(err, settle.ErrUnconfirmed):
+			a.err = backend.UnconfirmedRemoval(a.copy != nil, err)
+		default:
+			a.err = fmt.Errorf("%s: letter %q is still listed: %v", w.Name(), a.letter.ID, err)
 		}
 	}
 }

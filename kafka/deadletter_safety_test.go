@@ -1,6 +1,10 @@
 package kafka
 
 import (
+	"bytes"
+	"context"
+	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -9,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/faults"
 )
@@ -77,6 +82,7 @@ func TestDeadLetters_CutConnectionEndsChangeWithError(t *testing.T) {
 			c := newCluster(t)
 			origin := c.topic(1, "retention.ms=-1") // the fake clock gives the copies old timestamps
 			dead := c.topic(1)
+			c.createTopic(dead+removedSuffix, 1, "cleanup.policy=compact") // the fake clock would not wait for it
 			all := c.bury(dead, origin, 1, walkBatch+50)
 			line := faults.Proxy(t, c.seeds[0])
 			c.onFakeClock(t, func(t *testing.T, c *cluster) {
@@ -101,6 +107,67 @@ func TestDeadLetters_CutConnectionEndsChangeWithError(t *testing.T) {
 				all = all[walkBatch:]
 			}
 			assert.Equal(t, all, valuesOf(c.records(origin)))
+		})
+	}
+}
+
+// cutConn ends its line permanently when the reply to a request arrives.
+type cutConn struct {
+	net.Conn
+	line    *faults.Line
+	request string // a part of it
+	written atomic.Bool
+}
+
+func (c *cutConn) Write(p []byte) (int, error) {
+	if bytes.Contains(p, []byte(c.request)) {
+		c.written.Store(true)
+	}
+	return c.Conn.Write(p)
+}
+
+func (c *cutConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if c.written.Load() {
+		c.line.Refuse()
+		c.line.Sever()
+		return 0, net.ErrClosed
+	}
+	return n, err
+}
+
+func TestDeadLetters_LostReplyIsReportedAsUnknown(t *testing.T) {
+	t.Parallel()
+	const marker = ":0:0\x0eremoved" // the end of its key, and its value with the length
+	for name, tc := range map[string]struct {
+		change          func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error)
+		request, reason string
+		copies          int
+	}{
+		"copy":     {deadletter.Redrive, "m000", "may have been redriven", 3},
+		"removal":  {deadletter.Redrive, marker, "was redriven, but", 3},
+		"deletion": {deadletter.Delete, marker, "may have been deleted", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t)
+			origin := c.topic(1, "retention.ms=-1") // the fake clock gives the copies old timestamps
+			dead := c.topic(1)
+			c.createTopic(dead+removedSuffix, 1, "cleanup.policy=compact") // the fake clock would not wait for it
+			c.bury(dead, origin, 1, 3)
+			line := faults.Proxy(t, c.seeds[0])
+			cut := func(conn net.Conn) net.Conn { return &cutConn{Conn: conn, line: line, request: tc.request} }
+			c.onFakeClock(t, func(t *testing.T, c *cluster) {
+				b := c.broker(through(line.Addr(), cut), func(config *Config) {
+					config.OperationTimeout = 3 * time.Second
+					config.ClientOptions = append(config.ClientOptions, kgo.ProducerBatchCompression(kgo.NoCompression()))
+				})
+				r, err := tc.change(c.ctx(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+				assert.ErrorIs(t, err, settle.ErrUnconfirmed)
+				require.Equal(t, []int{0, 0, 3}, []int{r.Done, r.Refused, r.Unknown})
+				assert.ErrorContains(t, r.Unknowns[0].Err, tc.reason)
+			})
+			assert.Len(t, c.records(origin), tc.copies)
 		})
 	}
 }

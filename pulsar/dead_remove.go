@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
@@ -79,7 +81,8 @@ func (p *partWalk) flush(ctx context.Context) {
 	case p.err != nil:
 		for _, c := range group {
 			if c.letter != nil {
-				p.query.Tell(c.letter, p.err)
+				// The walk's error is not wrapped, because it may be the unknown result of another group.
+				p.query.Tell(c.letter, fmt.Errorf("not attempted after an earlier error: %v", p.err))
 			}
 		}
 	default:
@@ -165,6 +168,9 @@ func (c *removal) setCopyError(err error) {
 	if err != nil {
 		f := classify(err, permProduce)
 		c.err = publishError(c.to, err)
+		if c.letter != nil && errors.Is(c.err, settle.ErrUnconfirmed) {
+			c.err = backend.UnconfirmedRedrive(c.err)
+		}
 		c.fatal = f.kind == kindUnavailable && !f.blocked
 	}
 }
@@ -226,6 +232,9 @@ func (p *partWalk) acknowledge(ctx context.Context, group []*removal) {
 		for i, c := range all {
 			c.err = batch[i].Err
 			c.fatal = errors.Is(c.err, settle.ErrSessionLost)
+			if copied := c.to != ""; c.err != nil && c.letter != nil && (copied || !settle.IsRefused(c.err)) {
+				c.err = backend.UnconfirmedRemoval(copied, c.err)
+			}
 		}
 	}
 }

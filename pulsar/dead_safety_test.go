@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/faults"
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
@@ -356,4 +357,29 @@ func TestOpen_CompactionCheckIsSilentWithDocumentedPermissions(t *testing.T) {
 		closeSession(t, c.(*consumer))
 		assert.NotContains(t, log.String(), compactionTask.Name)
 	}
+}
+
+func TestRedrive_UnconfirmedCopyIsReportedAsUnknown(t *testing.T) {
+	services.Extended(t)
+	t.Parallel()
+	g := newDeadFixture(t, 0)
+	g.addLetters("first", "second")
+	line := faults.Proxy(t, g.url)
+	defer line.Close()
+	b := g.broker(func(c *Config) { c.URL = line.URL() })
+	ctx, cancel := context.WithCancel(testContext(t))
+	defer cancel()
+	line.VanishAfter("edited body")
+	edited := make(chan error, 1)
+	id := g.list(deadletter.Query{})[0].ID
+	go func() {
+		edited <- deadletter.RedriveEdited(ctx, b.DeadLetters(g.dead, subscriptionName), id, deadletter.Edit{Body: []byte("edited body")})
+	}()
+	await(t, "the copy was not sent", func() bool { return line.Vanished() && g.backlogOf(g.topic) == 1 })
+	line.Refuse()
+	line.Sever()
+	cancel()
+	err := <-edited
+	assert.ErrorIs(t, err, settle.ErrUnconfirmed)
+	assert.ErrorContains(t, err, "may have been redriven")
 }

@@ -9,6 +9,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 )
 
@@ -215,16 +216,18 @@ func (w *walk) receive(ctx context.Context) (batch []amqp.Delivery, err error) {
 type removal struct {
 	tag    uint64
 	letter *deadletter.Letter // nil for a move, which the caller did not request
+	copied bool
 }
 
-// remove acks d at the next commit, and then reports the result if l is not nil.
-func (w *walk) remove(d *amqp.Delivery, l *deadletter.Letter) {
+// remove acks d at the next commit, and then reports the result if l is not nil. copied reports that
+// a copy of d is confirmed.
+func (w *walk) remove(d *amqp.Delivery, l *deadletter.Letter, copied bool) {
 	if l != nil && w.deliveries != nil { // the bodies of this window do not fit in memory
 		short := *l
 		short.Message.Body = nil
 		l = &short
 	}
-	w.removals = append(w.removals, removal{tag: d.DeliveryTag, letter: l})
+	w.removals = append(w.removals, removal{tag: d.DeliveryTag, letter: l, copied: copied})
 }
 
 // commit acks the removed messages, and reports the results once the server has confirmed that.
@@ -234,6 +237,7 @@ func (w *walk) commit(ctx context.Context) {
 	if len(removals) == 0 {
 		return
 	}
+	wasOpen := !w.ch.IsClosed()
 	err := w.do(ctx, func(ch *amqp.Channel) error {
 		for _, r := range removals {
 			if err := ch.Ack(r.tag, false); err != nil {
@@ -246,7 +250,11 @@ func (w *walk) commit(ctx context.Context) {
 		w.abort(err)
 	}
 	for _, r := range removals {
-		if r.letter != nil {
+		switch {
+		case r.letter == nil:
+		case err != nil && (r.copied || wasOpen):
+			w.query.Tell(r.letter, backend.UnconfirmedRemoval(r.copied, err))
+		default:
 			w.query.Tell(r.letter, err)
 		}
 	}

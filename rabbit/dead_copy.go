@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backend"
 )
 
 // This file publishes the copies that a walk makes: to redrive a dead letter, or to move a message to
@@ -67,13 +68,17 @@ func (w *walk) flushRedrives(ctx context.Context) {
 	}
 	for _, c := range redrives {
 		if c.err == nil {
-			w.remove(c.original, c.letter)
+			w.remove(c.original, c.letter, true)
 			continue
 		}
 		err := c.err
-		if isRejected(err) {
+		switch {
+		case errors.Is(err, settle.ErrUnconfirmed):
+			err = backend.UnconfirmedRedrive(copyError(err))
+			w.fail(err)
+		case isRejected(err):
 			err = unclassified(err)
-		} else {
+		default:
 			err = copyError(err)
 			w.fail(err)
 		}
@@ -97,7 +102,7 @@ func (w *walk) flushMoves(ctx context.Context) {
 		for _, c := range part {
 			switch {
 			case c.err == nil:
-				w.remove(c.original, nil)
+				w.remove(c.original, nil, true)
 			case errors.Is(c.err, errNack):
 				rejected = append(rejected, c)
 			default:
@@ -174,7 +179,8 @@ func (w *walk) publish(ctx context.Context, copies []*deadCopy) {
 		for i, c := range copies {
 			c.err = out[i].err
 			_, misconfigured := errors.AsType[*settle.ConfigError](c.err)
-			wanted := c.letter == nil || ctx.Err() == nil
+			// A redrive is sent again only if that cannot make the message run twice.
+			wanted := c.letter == nil || ctx.Err() == nil && !w.ch.IsClosed() && !errors.Is(c.err, settle.ErrUnconfirmed)
 			if c.err != nil && !isRejected(c.err) && !misconfigured && wanted {
 				again = append(again, c)
 			}

@@ -275,7 +275,7 @@ func (w *walk) examine(ctx context.Context, d *amqp.Delivery) {
 	case deadletter.ActionRedrive:
 		w.addRedrive(d, l, back)
 	case deadletter.ActionDelete:
-		w.remove(d, l)
+		w.remove(d, l, false)
 	case deadletter.ActionStop:
 		w.visiting = false
 		w.keep(d)

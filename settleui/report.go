@@ -21,8 +21,10 @@ const endedEarlyText = "The operation ended early. The log of the process that r
 type report struct {
 	Action               *button
 	Total, Done, Refused int
-	Expired              int // dead letters that a redrive has left
-	Unreached            int // confirmed, but without an outcome because of Err
+	Expired              int    // dead letters that a redrive has left
+	Unknown              int    // dead letters whose change the server did not confirm
+	UnknownIDs           string // the first of them; empty if it ran in another process
+	Unreached            int    // confirmed, but without an outcome because of Err
 	Refusals             []refusal
 	Unfinished           int      // the matching jobs that a cancel has left
 	Named                string   // the first of those jobs; empty if it ran in another process
@@ -56,7 +58,7 @@ func (w *work) report() report {
 	r := report{
 		id: w.id, Action: w.action, Total: max(t.Total, w.total), Done: t.Done, Refused: t.Skipped + t.Failed + t.Missing, Expired: t.Expired,
 		Running: ended.IsZero(), Ended: ended, Unfinished: unfinished, Named: named, RunningList: w.runningList,
-		Readable: t.Readable, ReadableReason: t.ReadableReason, Unnoticed: unnoticed,
+		Readable: t.Readable, ReadableReason: t.ReadableReason, Unnoticed: unnoticed, Unknown: t.Unknown, UnknownIDs: nameLetters(t.Unknowns),
 	}
 	switch excess, isExcess := errors.AsType[*action.ExcessError](err); {
 	case errors.Is(err, context.Canceled):
@@ -104,6 +106,15 @@ func nameJobs(jobs []action.Job) string {
 	return strings.Join(names, ", ")
 }
 
+// nameLetters lists the IDs of dead letters.
+func nameLetters(letters []action.Refusal) string {
+	var ids []string
+	for _, l := range letters {
+		ids = append(ids, cut(l.ID, excerptSize))
+	}
+	return strings.Join(ids, ", ")
+}
+
 // refusalText words the usual reasons without the job's id, so that a report can count them.
 func refusalText(e action.Refusal) string {
 	switch {
@@ -123,7 +134,7 @@ func refusalText(e action.Refusal) string {
 // them. It holds no free text, because anyone can write a link.
 func (r report) summary() string {
 	text := fmt.Sprintf("%s.%s.%d.%d.%t", r.id, r.Action.Do(), r.Done, r.Refused, r.Err != "")
-	optional := []int{r.Expired, r.Unfinished, r.Readable}
+	optional := []int{r.Expired, r.Unfinished, r.Readable, r.Unknown}
 	for len(optional) > 0 && optional[len(optional)-1] == 0 {
 		optional = optional[:len(optional)-1]
 	}
@@ -136,18 +147,19 @@ func (r report) summary() string {
 // parseSummary reverses summary. It returns nil for anything else.
 func parseSummary(text string) *report {
 	fields := strings.Split(text, ".")
-	if len(fields) < 5 || len(fields) > 8 {
+	if len(fields) < 5 || len(fields) > 9 {
 		return nil
 	}
-	fields = append(fields, "0", "0", "0") // the last three counts are optional
+	fields = append(fields, "0", "0", "0", "0") // the last four counts are optional
+	unknown, unknownErr := strconv.Atoi(fields[8])
 	readable, readableErr := strconv.Atoi(fields[7])
 	unfinished, unfinishedErr := strconv.Atoi(fields[6])
 	expired, expiredErr := strconv.Atoi(fields[5])
 	done, doneErr := strconv.Atoi(fields[2])
 	refused, refusedErr := strconv.Atoi(fields[3])
 	for _, a := range []*button{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
-		if a.Do() == fields[1] && cmp.Or(doneErr, refusedErr, expiredErr, unfinishedErr, readableErr) == nil {
-			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired, Unfinished: unfinished, Readable: readable}
+		if a.Do() == fields[1] && cmp.Or(doneErr, refusedErr, expiredErr, unfinishedErr, readableErr, unknownErr) == nil {
+			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired, Unfinished: unfinished, Readable: readable, Unknown: unknown}
 			if fields[4] == "true" {
 				r.Err = endedEarlyText
 			}

@@ -70,13 +70,14 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		defer cancel()
 		result, unfinished, err := s.apply(ctx, made.update)
 		made.leave(unfinished, h.unnoticed(ctx, q, result.Batches))
-		if isIncomplete := err != nil || result.Failed > 0; result.Done == 0 || isIncomplete && q.mayResume(b) {
+		// After an unknown result, a repeated submission could run messages twice.
+		if isIncomplete := err != nil || result.Failed > 0; result.Unknown == 0 && (result.Done == 0 || isIncomplete && q.mayResume(b)) {
 			h.returnTicket(ctx, s.ticket)
 		}
 		t := made.end(result, err)
 		if at.isDead() {
 			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "expired", t.Expired,
-				"readable", t.Readable, "readable_reason", t.ReadableReason, "error", made.err)
+				"readable", t.Readable, "readable_reason", t.ReadableReason, "unknown", t.Unknown, "unknown_ids", t.UnknownIDs, "error", made.err)
 		} else {
 			logger.InfoContext(ctx, "jobs changed from web UI", "done", t.Done, "refused", t.Refused, "unfinished", t.Unfinished, "error", made.err)
 		}

@@ -122,6 +122,9 @@ func (s *shell) printResult(c change, r action.Result, idField string, fields ma
 		if r.Skipped > 0 {
 			summary += fmt.Sprintf(", %d skipped", r.Skipped)
 		}
+		if r.Unknown > 0 {
+			summary += fmt.Sprintf(", %d unknown", r.Unknown)
+		}
 		fmt.Fprintln(s.out, summary)
 		return nil
 	}

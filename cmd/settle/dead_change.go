@@ -71,7 +71,7 @@ func (s *shell) changeDead(ctx context.Context, sel selection, names deadNames, 
 		return err
 	}
 	r, err := s.carryOut(ctx, d.selection, c, d.name, s.progressTotal(ctx, d))
-	if r.Done+r.Failed+r.Expired == 0 {
+	if r.Done+r.Failed+r.Unknown+r.Expired == 0 {
 		if err == nil {
 			err = s.checkDeadName(ctx, d.server, d.dlq)
 		}
@@ -108,6 +108,14 @@ func (s *shell) reportDead(dlq string, c change, r action.Result, finished []job
 	if r.Expired > 0 {
 		fields["expired"] = r.Expired
 	}
+	if r.Unknown > 0 {
+		unknowns := make([]map[string]any, len(r.Unknowns))
+		for i, e := range r.Unknowns {
+			unknowns[i] = map[string]any{"letter": e.ID, "why": truncate(e.Err.Error())}
+		}
+		fields["unknown"] = r.Unknown
+		fields["unknowns"] = unknowns
+	}
 	if r.Readable > 0 {
 		fields["readable"] = r.Readable
 		fields["readable_reason"] = r.ReadableReason
@@ -124,6 +132,12 @@ func (s *shell) reportDead(dlq string, c change, r action.Result, finished []job
 		}
 		for _, refused := range r.Refusals {
 			s.note("dead letter %s not %s: %v", refused.ID, c.done, refused.Err)
+		}
+		for _, unknown := range r.Unknowns {
+			s.note("dead letter %s: result unknown: %v", unknown.ID, unknown.Err)
+		}
+		if r.Unknown > 0 && c.Kind == action.Redrive {
+			s.note("warning: check the messages with an unknown result, because another redrive can run them twice")
 		}
 	}
 	switch {

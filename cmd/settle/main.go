@@ -36,6 +36,7 @@
 //
 //   - status prints the lists attention, queues and unchecked.
 //   - A dry run reports its count as matched, and a change lists its skipped_groups.
+//   - A change of dead letters counts the unconfirmed ones as unknown, and lists them as unknowns.
 //   - jobs cancel lists the matching jobs that it leaves as unfinished.
 //   - A job has max_attempts if a worker has reported the limit. A search across queues gives its queue
 //     as from.

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -262,4 +263,19 @@ func TestLostReply_EventInTxReportsItsResult(t *testing.T) {
 		assert.Equal(t, took, err == nil, "%v", err)
 		assert.Equal(t, want, sqltest.One[string](t, &db.db, "SELECT queue || ' ' || (SELECT count(*) FROM ledger) FROM jobs"))
 	}
+}
+
+func TestLostReply_RedriveIsReportedAsUnknown(t *testing.T) {
+	db := openFile(t, Options{})
+	q := newQueue(t, db, leased(time.Minute))
+	var lose atomic.Int32
+	db.db.Durable = lossy{db.db.Durable, &lose}
+	sqltest.Publish(t, q, "a")
+	c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 5, DeadLetter: "main.dead"})
+	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], deadLetterVerdict))
+	lose.Store(committed)
+	r, err := deadletter.Redrive(t.Context(), q.DeadLetters("main.dead"), deadletter.Filter{}, deadletter.Options{})
+	lose.Store(replies)
+	assert.ErrorIs(t, err, errReplyLost)
+	assert.Equal(t, []int{0, 0, 1}, []int{r.Done, r.Refused, r.Unknown})
 }

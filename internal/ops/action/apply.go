@@ -39,6 +39,9 @@ type Result struct {
 
 	Refusals []Refusal // the reasons for the first of Skipped and Failed
 
+	Unknown  int // as in [deadletter.Result]
+	Unknowns []Refusal
+
 	Readable       int // as in [deadletter.Result]
 	ReadableReason string
 
@@ -50,12 +53,16 @@ type Result struct {
 type Refusal = sqlq.JobError
 
 // Handled returns how many jobs or dead letters have an outcome.
-func (r Result) Handled() int { return r.Done + r.Skipped + r.Failed + r.Expired + r.Missing }
+func (r Result) Handled() int {
+	return r.Done + r.Skipped + r.Failed + r.Unknown + r.Expired + r.Missing
+}
 
 func (r Result) plus(step Result) Result {
 	r.Done += step.Done
 	r.Skipped += step.Skipped
 	r.Failed += step.Failed
+	r.Unknown += step.Unknown
+	r.Unknowns = slices.Concat(r.Unknowns, step.Unknowns)
 	r.Expired += step.Expired
 	r.Missing += step.Missing
 	r.Readable += step.Readable
@@ -153,6 +160,7 @@ func (p *Plan) changeLetters(ctx context.Context, q deadletter.Queue, f deadlett
 	update := func(r deadletter.Result) {
 		sum.Done = r.Done
 		sum.Failed = r.Refused
+		sum.Unknown = r.Unknown
 		sum.Expired = r.Expired
 		if p.change.Kind == Redrive {
 			sum.Batches = r.Batches
@@ -161,6 +169,9 @@ func (p *Plan) changeLetters(ctx context.Context, q deadletter.Queue, f deadlett
 		sum.ReadableReason = r.ReadableReason
 		for _, refusal := range r.Refusals[len(sum.Refusals):] {
 			sum.Refusals = append(sum.Refusals, Refusal{ID: refusal.ID, Err: refusal.Err})
+		}
+		for _, unknown := range r.Unknowns[len(sum.Unknowns):] {
+			sum.Unknowns = append(sum.Unknowns, Refusal{ID: unknown.ID, Err: unknown.Err})
 		}
 		report(sum)
 	}

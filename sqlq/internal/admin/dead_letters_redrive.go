@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -182,6 +183,13 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 	var away error
 	for i, b := range fit {
 		switch err := errs[i]; {
+		case driver.IsUnsure(err):
+			away = err
+			if b.action == deadletter.ActionRedrive {
+				query.Tell(b.letter, backend.UnconfirmedRedrive(err))
+			} else {
+				query.Tell(b.letter, backend.UnconfirmedRemoval(false, err))
+			}
 		case err != nil && !db.Answered(err):
 			away = err
 		case err != nil:
