@@ -12,7 +12,8 @@ import (
 
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
 // and its dead-letter queue. Ready includes the interrupted messages in "<queue>.suspects". AMQP does
-// not expose unacknowledged messages or ages.
+// not expose unacknowledged messages or ages, so Dead is nil while the dead letters are being listed or
+// redriven.
 func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	d, _, err := q.DetailedDepth(ctx, deadLetter)
 	return d, err
@@ -25,8 +26,8 @@ func (q *ClassicQueue) DetailedDepth(ctx context.Context, deadLetter string) (se
 
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
 // and its dead-letter queue. Ready includes the interrupted messages in "<queue>.suspects". AMQP does
-// not expose unacknowledged messages or ages. The server reports a quorum queue as empty if the queue
-// is too busy to respond within 250 ms.
+// not expose unacknowledged messages or ages, so Dead is nil while the dead letters are being listed or
+// redriven. The server reports a quorum queue as empty if the queue is too busy to respond within 250 ms.
 func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	d, _, err := q.DetailedDepth(ctx, deadLetter)
 	return d, err
@@ -73,13 +74,11 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		}
 	}
 	if deadLetter != "" {
-		n, err := at.messages(ctx, deadLetter)
-		switch {
-		case err == nil, isCode(err, amqp.NotFound):
-			d.Dead = &n
-		case !isQueueDown(err):
+		d.Dead, err = at.deadLetters(ctx, deadLetter)
+		if err != nil && !isQueueDown(err) {
 			return d, details, declareError(queueName(queue), "reading the depth of its dead-letter queue", err)
 		}
+		details.DeadHeld = d.Dead == nil && err == nil
 	}
 	if source == nil {
 		return d, details, nil

@@ -145,6 +145,8 @@ func (q *brokerQueue) read(ctx context.Context) {
 	switch {
 	case q.err == nil && q.details.Missing:
 		q.err = usageErrorf("%s does not exist; check the name", q.Source.Name())
+	case q.err == nil && q.details.DeadHeld:
+		q.DeadLetter = dead
 	case q.err == nil && q.depth.Dead != nil:
 		if q.DeadLetter == "" && *q.depth.Dead == 0 { // the dead letters may be stored elsewhere
 			q.depth.Dead = nil

@@ -15,6 +15,12 @@ type DepthDetails struct {
 	Retrying  *int // the part of Depth.Delayed that has failed before
 	Missing   bool // the broker has no such queue, topic or subscription; also set with an error
 
+	// UnknownGroup reports that a Kafka group has neither offsets nor members on the topics. The backlog is
+	// then that of a new group.
+	UnknownGroup bool
+	// DeadHeld reports that Depth.Dead is nil only because a listing or a redrive holds the dead letters.
+	DeadHeld bool
+
 	// Risks checks the broker's settings for the queue. It makes further requests.
 	Risks func(context.Context) ([]Risk, error)
 }
