@@ -36,6 +36,10 @@ const copyGrace = 5 * time.Second
 // A redrive goes to the [Subscription].RedriveTopic that a dead letter names, or else to its original
 // topic. A redrive into a compacted topic fails with [deadletter.ErrMayLoseData].
 //
+// If several processes change the same dead letter, one succeeds and the others get
+// [deadletter.ErrNotFound]. If a process crashes meanwhile, the others wait for up to six times its
+// OperationTimeout.
+//
 // Reading uses no consumer group. It stops before an open transaction, and fails if a partition
 // returns no records for OperationTimeout.
 func (b *Broker) DeadLetters(topic string) deadletter.Queue {
@@ -228,13 +232,11 @@ func (w *walk) flush(ctx context.Context) error {
 	actions := w.pending
 	w.pending = nil
 	w.pendingBytes = 0
-	err := w.removals.with(ctx, func() error {
-		if err := w.removals.prepare(ctx); err != nil {
-			return err
-		}
-		w.apply(ctx, actions)
-		return nil
-	})
+	letters := make([]marker, len(actions))
+	for i, a := range actions {
+		letters[i] = marker{w.log.id, a.at}
+	}
+	err := w.removals.withClaim(ctx, letters, func() { w.apply(ctx, actions) })
 	ended := err
 	for _, a := range actions {
 		if a.copy == nil && cmp.Or(a.err, err) == nil {
@@ -249,7 +251,7 @@ func (w *walk) flush(ctx context.Context) error {
 }
 
 // apply publishes the copies, and then hides the dead letters whose copy is confirmed or that have
-// none. The caller holds the lock of the removals.
+// none. The caller has claimed them.
 func (w *walk) apply(ctx context.Context, actions []walkAction) {
 	var copies []*kgo.Record
 	var sent, done []*walkAction

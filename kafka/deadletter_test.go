@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -224,7 +225,8 @@ func TestDeadLetters_MarkersFollowRetentionAndRecreation(t *testing.T) {
 	require.NoError(t, err)
 	assert.EqualValues(t, 3, count())
 	remove("0:3")
-	assert.Equal(t, []string{"removed", "removed", ""}, valuesOf(c.records(dead+".removed")), "the obsolete marker is deleted")
+	markers := slices.DeleteFunc(c.records(dead+".removed"), func(r *kgo.Record) bool { return strings.HasPrefix(string(r.Key), claimPrefix) })
+	assert.Equal(t, []string{"removed", "removed", ""}, valuesOf(markers), "the obsolete marker is deleted")
 
 	_, err = c.admin.DeleteTopic(c.ctx(), dead)
 	require.NoError(t, err)

@@ -1,7 +1,9 @@
 package kafka
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 
@@ -39,17 +41,22 @@ func parseMarker(key []byte) (m marker, ok bool) {
 type removals struct {
 	broker        *Broker
 	source, topic string        // topic is the companion topic
+	claimKey      string        // of this Broker; see claims.go
 	warnings      throttle.Gate // of errMarkersDenied
 
-	turn    chan struct{} // a lock that is held during I/O; it guards the fields below
-	topicID [16]byte      // of the companion topic
-	checked [16]byte      // the ID of the companion topic, once checkKeepsRecords has passed
-	next    map[int]int64 // by partition, the first offset that has not been read
-	markers map[marker]bool
+	turn       chan struct{} // a lock that is held during I/O; it guards the fields below
+	topicID    [16]byte      // of the companion topic
+	checked    [16]byte      // the ID of the companion topic, once checkKeepsRecords has passed
+	next       map[int]int64 // by partition, the first offset that has not been read
+	markers    map[marker]bool
+	claims     map[string]claim // of other Brokers, by key
+	partitions int              // of the companion topic
 }
 
 func (b *Broker) removalsOf(topic string) *removals {
-	fresh := &removals{broker: b, source: topicName(topic), topic: topic + removedSuffix, turn: make(chan struct{}, 1)}
+	fresh := &removals{
+		broker: b, source: topicName(topic), topic: topic + removedSuffix, claimKey: claimPrefix + rand.Text(), turn: make(chan struct{}, 1),
+	}
 	cached, _ := b.removals.LoadOrStore(topic, fresh)
 	return cached.(*removals)
 }
@@ -92,7 +99,7 @@ func (r *topicReader) partitionOf(m marker) *partitionReader {
 	return &r.partitions[m.partition]
 }
 
-// refresh reads the new markers. The caller holds the lock.
+// refresh reads the new markers and claims. The caller holds the lock.
 func (r *removals) refresh(ctx context.Context, needs ...kmsg.ACLOperation) error {
 	log, err := r.broker.openReader(ctx, r.source, r.topic, needs...)
 	if err != nil {
@@ -102,7 +109,9 @@ func (r *removals) refresh(ctx context.Context, needs ...kmsg.ACLOperation) erro
 		r.topicID = log.id
 		r.next = make(map[int]int64)
 		r.markers = make(map[marker]bool)
+		r.claims = make(map[string]claim)
 	}
+	r.partitions = len(log.partitions)
 	for i := range log.partitions {
 		log.partitions[i].from = max(log.partitions[i].from, r.next[i])
 	}
@@ -111,9 +120,12 @@ func (r *removals) refresh(ctx context.Context, needs ...kmsg.ACLOperation) erro
 		if record == nil {
 			return err
 		}
-		if m, ok := parseMarker(record.Key); ok && record.Value != nil {
+		switch m, ok := parseMarker(record.Key); {
+		case bytes.HasPrefix(record.Key, []byte(claimPrefix)):
+			r.noteClaim(record)
+		case ok && record.Value != nil:
 			r.markers[m] = true
-		} else {
+		default:
 			delete(r.markers, m)
 		}
 		r.next[int(record.Partition)] = record.Offset + 1
