@@ -34,6 +34,7 @@ func (s *Subscription) detailedDepth(ctx context.Context, details *backend.Depth
 		split.add(s, p, now)
 	}
 	details.Consumers = new(len(members))
+	details.UnknownGroup = len(members) == 0 && !slices.ContainsFunc(partitions, (*storedPartition).hasPosition)
 	details.Retrying = &split.retrying
 	d := settle.Depth{Ready: &split.ready, Delayed: &split.delayed}
 	if len(members) == 0 || split.ready == 0 {

@@ -53,6 +53,10 @@ func TestBroker_RowHasTheDetailsWhileAllConsumersAreDown(t *testing.T) {
 		assert.Regexp(t, `0 consumers 121 2 4 0 – .* 2 min`, text)
 		q.details.Consumers = new(1)
 		assert.Contains(t, v.open("").text(), "Nothing needs attention in what could be checked")
+		q.details = backend.DepthDetails{Consumers: new(0), UnknownGroup: true}
+		text = v.open("").text()
+		assert.Regexp(t, `could not be checked: .* unknown consumer group`, text)
+		assert.NotContains(t, text, "121")
 		q.details.Missing = true
 		assert.Regexp(t, `could not be checked: .* does not exist`, v.open("").text())
 	})

@@ -186,6 +186,8 @@ func (s *summary) readDepth(ctx context.Context, timeout time.Duration) {
 		s.depthErr = err
 	case details.Missing && s.sub == nil: // a subscription creates it
 		s.depthErr = fmt.Errorf("%s does not exist", s.Name)
+	case details.UnknownGroup && s.sub == nil:
+		s.depthErr = backend.UnknownGroup(s.Name)
 	default:
 		s.depth = d
 		s.details = details

@@ -21,12 +21,13 @@ const parallelReads = 8
 // brokerQueue is a queue on a broker, and the result of reading it.
 type brokerQueue struct {
 	control.Watched
-	named   bool // by an argument, so it must be readable
-	jobs    jobTopics
-	depth   settle.Depth
-	details backend.DepthDetails
-	err     error
-	deadErr error // why the dead letters could not be counted
+	named    bool // by an argument, so it must be readable
+	recorded bool // in the control table, so its name is not mistyped
+	jobs     jobTopics
+	depth    settle.Depth
+	details  backend.DepthDetails
+	err      error
+	deadErr  error // why the dead letters could not be counted
 }
 
 // readBroker reads the queues with the given names, and those that the control table knows. ctl may
@@ -59,7 +60,10 @@ func readBroker(ctx context.Context, b brokerServer, ctl *control.Control, names
 	seen := make(map[string]bool)
 	for i, s := range sources {
 		if !seen[s.Place.ControlName()] {
-			queues = append(queues, brokerQueue{Watched: control.Watched{Source: b.source(s.Place), DeadLetter: s.DeadLetter}, named: i < len(names)})
+			queues = append(queues, brokerQueue{
+				Watched: control.Watched{Source: b.source(s.Place), DeadLetter: s.DeadLetter}, named: i < len(names),
+				recorded: slices.ContainsFunc(recorded, func(r control.Source) bool { return r.Place == s.Place }),
+			})
 		}
 		seen[s.Place.ControlName()] = true
 	}
@@ -123,6 +127,9 @@ func recordedSources(ctx context.Context, b brokerServer, ctl *control.Control) 
 func (q *brokerQueue) readWithJobTopics(ctx context.Context, b brokerServer) {
 	recorded := q.DeadLetter
 	q.read(ctx)
+	if q.err == nil && q.details.UnknownGroup && !q.recorded {
+		q.err = usageErrorf("%w", backend.UnknownGroup(q.Source.Name()))
+	}
 	if q.err != nil {
 		return
 	}

@@ -60,6 +60,7 @@ func (s *shell) depthRows(ctx context.Context, name, dead string, l location) (r
 		if err != nil {
 			return nil, err
 		}
+		s.warnUnknownGroup(ctx, srv, queue)
 		if isEmpty(d) {
 			if err := s.checkName(ctx, srv, queue, warnUnknown); err != nil {
 				return nil, err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/url"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -143,6 +145,9 @@ func (k *kafkaServer) furtherQueues(ctx context.Context, known []control.Source)
 		covered[k.group] = nil
 	}
 	groups, err := k.GroupTopics(ctx, slices.Sorted(maps.Keys(covered))...)
+	if err == nil && len(known) == 0 && k.group != "" && len(groups[k.group]) == 0 {
+		return nil, backend.UnknownGroup(fmt.Sprintf("kafka: group %q", k.group))
+	}
 	for _, group := range slices.Sorted(maps.Keys(groups)) {
 		for _, topic := range groups[group] {
 			if !slices.Contains(covered[group], topic) {
@@ -151,6 +156,20 @@ func (k *kafkaServer) furtherQueues(ctx context.Context, known []control.Source)
 		}
 	}
 	return further, err
+}
+
+// warnUnknownGroup warns if srv is Kafka, and the backlog of a topic is only that of a new group.
+func (s *shell) warnUnknownGroup(ctx context.Context, srv server, topic string) {
+	k, isKafka := srv.(*kafkaServer)
+	if !isKafka {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	source := k.source(settle.Place{Queue: topic, Subscription: k.group})
+	if _, details, _ := backend.ReadDepth(ctx, source, ""); details.UnknownGroup { // the caller's read reports errors
+		s.note("warning: %v", backend.UnknownGroup(source.Name()))
+	}
 }
 
 // isUnknownGroup reports whether b is Kafka and does not know the group of p. Kafka reports a backlog

@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -125,4 +126,32 @@ func TestKafka_ConnectsWithTLSAndSASL(t *testing.T) {
 func TestOpenEngine_UnknownKindIsNoDatabase(t *testing.T) {
 	_, _, err := openEngine("nats", "postgres://db/app")
 	assert.ErrorContains(t, err, `"nats" is not a kind of database`)
+}
+
+func TestKafka_UnknownGroupIsNamedInsteadOfItsBacklog(t *testing.T) {
+	t.Parallel()
+	address, topic, q := onKafka(t)
+	_, otherTopic, other := onKafka(t)
+	seedDeadLetters(t, q, topic+deadSuffix, "card declined")
+	require.NoError(t, other.Publish(t.Context(), settle.Message{}))
+	run := func(args ...string) callResult {
+		ctx, cancel := context.WithTimeout(t.Context(), deadline) // ends a web UI that has started
+		defer cancel()
+		var out, errs strings.Builder
+		code := (&shell{out: &out, errs: &errs}).run(ctx, slices.Concat([]string{"settle", "-url", "kafka://" + address}, args))
+		return callResult{out: out.String(), errs: errs.String(), code: code}
+	}
+	for _, args := range [][]string{
+		{"status", "-check", topic + "/typo"},
+		{"status", "-check", otherTopic + "/" + topic}, // the group has never consumed this topic
+		{"-subscription", "typo", "status"},
+		{"ui", "-listen", "127.0.0.1:0", topic + "/typo"},
+	} {
+		result := run(args...)
+		require.Contains(t, result.errs, "unknown consumer group", args)
+		assert.Equal(t, exitUsage, result.code, args)
+	}
+	assert.Contains(t, run("-subscription", "typo", "depth", topic).errs, "unknown consumer group")
+	assert.Empty(t, run("-subscription", topic, "depth", topic).errs)
+	assert.Equal(t, exitOK, run("status", topic+"/"+topic).code)
 }

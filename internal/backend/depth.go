@@ -25,6 +25,14 @@ type DepthDetails struct {
 	Risks func(context.Context) ([]Risk, error)
 }
 
+// UnknownGroup returns the error for [DepthDetails].UnknownGroup.
+func UnknownGroup(source string) error {
+	return &settle.ConfigError{
+		Source: source, Reason: "unknown consumer group: it has no offsets or members, so it is mistyped, new or expired",
+		Fix: "check the name, or start a consumer",
+	}
+}
+
 // Risk is a setting on the broker that can lose or strand messages.
 type Risk struct {
 	Name string // such as `policy "ttl"`
