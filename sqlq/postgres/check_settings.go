@@ -112,9 +112,16 @@ const (
 	minStatementTimeout = time.Second
 )
 
+// milliseconds returns an expression for a setting that is a duration, given one for its name. The result is NULL
+// if the server lacks the setting. It avoids pg_settings, which some hosts hide.
+func milliseconds(name string) string {
+	return "(extract(epoch FROM current_setting(" + name + ", true)::interval) * 1000)::bigint"
+}
+
 // Cuts implements [schema.Dialect]. Older servers lack transaction_timeout.
 func (dialect) Cuts(ctx context.Context, db driver.Execer) (all []schema.Cut, err error) {
-	rows, err := db.Query(ctx, `SELECT name, setting::bigint FROM pg_settings WHERE name IN ('idle_in_transaction_session_timeout', 'transaction_timeout') AND setting::bigint > 0`)
+	rows, err := db.Query(ctx, `SELECT name, ms FROM (SELECT name, `+milliseconds("name")+` AS ms
+		FROM unnest(ARRAY['idle_in_transaction_session_timeout', 'transaction_timeout']) AS name) AS timeouts WHERE ms > 0`)
 	if err != nil {
 		return nil, err
 	}
@@ -136,8 +143,8 @@ func (dialect) Cuts(ctx context.Context, db driver.Execer) (all []schema.Cut, er
 // timeouts warns of timeouts that can end a delivery's transaction, connection or statements.
 func (k *checker) timeouts(ctx context.Context) error {
 	var idle, statement time.Duration
-	err := queryRow(ctx, k.queries, `SELECT coalesce(max(setting::bigint) FILTER (WHERE name = 'idle_session_timeout'), 0) * 1000000,
-		coalesce(max(setting::bigint) FILTER (WHERE name = 'statement_timeout'), 0) * 1000000 FROM pg_settings`).Scan(&idle, &statement)
+	err := queryRow(ctx, k.queries, `SELECT coalesce(`+milliseconds("'idle_session_timeout'")+`, 0) * 1000000,
+		`+milliseconds("'statement_timeout'")+` * 1000000`).Scan(&idle, &statement)
 	if err != nil {
 		return err
 	}

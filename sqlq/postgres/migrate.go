@@ -53,8 +53,8 @@ const shortLockTimeout = "SET LOCAL lock_timeout = '500ms'"
 // because queries and writes do not queue behind it.
 func (d dialect) ExcludeVacuum(ctx context.Context, ex driver.Execer, t *schema.Table) error {
 	table := schema.QuotedName(d, t.Schema, t.Name)
-	n, err := queryCount(ctx, ex, `SELECT count(set_config('lock_timeout', least(setting::bigint + 2000, 2147483647)::text, true))
-		FROM pg_settings WHERE name = 'deadlock_timeout' AND to_regclass($1::text) IS NOT NULL`, table)
+	n, err := queryCount(ctx, ex, `SELECT count(set_config('lock_timeout', least(`+milliseconds("'deadlock_timeout'")+` + 2000, 2147483647)::text, true))
+		WHERE to_regclass($1::text) IS NOT NULL`, table)
 	if err != nil || n == 0 {
 		return err
 	}
@@ -176,6 +176,7 @@ func tryMigrationLock(ctx context.Context, c *pgx.Conn, function string, t *sche
 // liftTimeouts returns a statement that turns off the timeouts of locks and transactions, as far as the
 // server has them.
 func liftTimeouts(local bool) string {
-	return fmt.Sprintf("SELECT set_config(name, '0', %t) FROM pg_settings "+
-		"WHERE name IN ('lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout')", local)
+	return fmt.Sprintf("SELECT set_config(name, '0', %t) FROM "+
+		"unnest(ARRAY['lock_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout']) AS name "+
+		"WHERE current_setting(name, true) IS NOT NULL", local)
 }

@@ -124,11 +124,15 @@ func (dialect) Home(ctx context.Context, db driver.Execer, table string) (schema
 	return schema, errors.Join(err, rows.Err(), rows.Close())
 }
 
+// allSettings is the function behind pg_settings. Some hosts hide that view, and current_setting cannot return
+// a setting's initial value.
+const allSettings = "pg_show_all_settings()"
+
 // CheckPath returns an error if the session has set its own search_path and several schemas have a
 // table of this name.
 func (dialect) CheckPath(ctx context.Context, ex driver.Execer, table string) error {
 	n, err := queryCount(ctx, ex, `SELECT count(*) FROM pg_class WHERE relname = $1::text AND relkind IN ('r', 'p')
-		AND (SELECT setting <> reset_val FROM pg_settings WHERE name = 'search_path')`, table)
+		AND (SELECT setting <> reset_val FROM `+allSettings+` WHERE name = 'search_path')`, table)
 	if err == nil && n > 1 {
 		err = fmt.Errorf("table %q exists in several schemas, the transaction has its own search_path, and the pool has no free connection "+
 			"to look the table up; set the table's Schema, or call CreateTable at startup", table)
@@ -139,7 +143,7 @@ func (dialect) CheckPath(ctx context.Context, ex driver.Execer, table string) er
 // HasDefaultPath reports whether the session has its initial role, and a search_path that is its
 // initial one, empty or public.
 func (dialect) HasDefaultPath(ctx context.Context, ex driver.Execer) (bool, error) {
-	n, err := queryCount(ctx, ex, `SELECT count(*) FROM pg_settings
+	n, err := queryCount(ctx, ex, `SELECT count(*) FROM `+allSettings+`
 		WHERE name = 'search_path' AND setting IN (reset_val, '', '""', 'public', '"public"') AND current_user = session_user`)
 	return n > 0, err
 }
