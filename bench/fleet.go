@@ -24,7 +24,7 @@ const (
 	// fleetStart is the first period of a run. It contains the start of all replicas.
 	fleetStart    = 5 * time.Second
 	scrapeEvery   = 15 * time.Second
-	lockFor       = 2 * time.Second
+	lockFor       = 10 * time.Second
 	addedReplicas = 3
 )
 
@@ -61,7 +61,7 @@ func fleetLoads() []fleetLoad {
 	limited := service("limit", "The same, with a limit of 97 connections", pg, 50, settleLibrary, riverLibrary)
 	limited.connLimit = defaultConnLimit
 
-	locked := service("lock", "The same, through a table lock of 2 s and three more replicas", pg, 50,
+	locked := service("lock", "The same, through a table lock of 10 s and three more replicas", pg, 50,
 		settleLibrary, riverLibrary, river16Library)
 	locked.connLimit = defaultConnLimit
 
@@ -86,8 +86,8 @@ func fleetLoads() []fleetLoad {
 	return []fleetLoad{
 		{ordinaryLoad: start, then: 5 * time.Second, figures: []string{figurePeak}},
 		{ordinaryLoad: limited, then: 5 * time.Second, figures: failures},
-		{ordinaryLoad: locked, then: 5 * time.Second, lock: true, figures: failures},
-		{ordinaryLoad: lockedMySQL, then: 5 * time.Second, lock: true, figures: failures},
+		{ordinaryLoad: locked, then: lockFor + 5*time.Second, lock: true, figures: failures},
+		{ordinaryLoad: lockedMySQL, then: lockFor + 5*time.Second, lock: true, figures: failures},
 		{ordinaryLoad: compute, then: 15 * time.Second, figures: []string{figureEndP50, figureEndP99}},
 		cost(false, service("cpu-postgres", "PostgreSQL, 20 jobs/s", pg, 20, settleLibrary, riverLibrary)),
 		cost(true, service("large-postgres", history, pg, 20, settleLibrary)),
@@ -217,7 +217,7 @@ func (l fleetLoad) play(ctx context.Context, f *fleet, t *queueTable, server ser
 	}
 	if l.lock {
 		add := func() error { return f.add(ctx, replicas[:addedReplicas]) }
-		if err := t.whileLocked(ctx, tableOf(library), add); err != nil {
+		if err := t.whileLocked(ctx, tableOf(library), lockFor/time.Duration(scale), add); err != nil {
 			return r, err
 		}
 	}

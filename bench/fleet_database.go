@@ -169,8 +169,8 @@ func tooManyConnections(err error) bool {
 	return ok && rejected.Code == "53300"
 }
 
-// whileLocked locks a table for lockFor, as a migration might, and calls during meanwhile.
-func (t *queueTable) whileLocked(ctx context.Context, table string, during func() error) (err error) {
+// whileLocked locks a table for the given time, as a migration might, and calls during meanwhile.
+func (t *queueTable) whileLocked(ctx context.Context, table string, length time.Duration, during func() error) (err error) {
 	lock, unlock := "LOCK TABLES "+table+" WRITE", "UNLOCK TABLES"
 	if t.name == postgresDatabase.name {
 		lock, unlock = "BEGIN; LOCK TABLE "+table, "COMMIT"
@@ -186,7 +186,7 @@ func (t *queueTable) whileLocked(ctx context.Context, table string, during func(
 	if _, err := conn.ExecContext(ctx, lock); err != nil {
 		return err
 	}
-	end := time.Now().Add(lockFor)
+	end := time.Now().Add(length)
 	if err := during(); err != nil {
 		return err
 	}
