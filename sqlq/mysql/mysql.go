@@ -118,9 +118,10 @@ type Options struct {
 	// MaxConns is the size of each of the two pools that [Open] creates: one for consumers and
 	// publishers, and one for [DB.SQL] and [HandleTx]. It must be zero for [Wrap].
 	//
-	// By default, a pool has up to 16 connections. It also takes at most a quarter of its own and the
-	// server's free connections, so that replicas share the server. It keeps at least two, and one more
-	// for each worker that holds a connection.
+	// By default, a pool has up to 16 connections. It normally takes at most a quarter of its own and
+	// the server's free connections, so that replicas share the server. It keeps at least two, and one
+	// more for each worker that holds a connection. Once a caller has waited 2 s, the pool grows by one
+	// connection a second while a tenth of the server's limit stays free, or warns that it cannot.
 	MaxConns int
 	// Poll is the interval at which an idle consumer checks for messages. The default is 500 ms.
 	// Messages published through the same DB, and delayed messages that become due, are seen

@@ -25,14 +25,22 @@ type poolShare struct {
 	forApp bool // its callers must not see a rejected connection; settle's own calls retry
 	open   atomic.Int64
 
+	// Only the periodic checks of connlimit use these; see [poolShare.waited].
+	served    int64     // the WaitCount of db when it last had no waiting caller
+	exhausted time.Time // since when callers may have been waiting, or zero
+
 	mu      sync.Mutex // guards applied
 	applied int        // the size that db was last given
 }
 
 func newPoolShare(server *connlimit.Server, db *sql.DB, owner *engine.Database, forApp bool) *poolShare {
 	p := &poolShare{db: db, owner: owner, forApp: forApp, applied: defaultMaxConns}
+	name := "settle"
+	if forApp {
+		name = "application"
+	}
 	p.Share = server.Add(connlimit.Pool{
-		Most: defaultMaxConns, Resized: p.apply,
+		Name: name, Most: defaultMaxConns, Resized: p.apply, Waited: p.waited,
 		Least: func() int { return database.Needed(owner.Room) },
 		Grown: p.serveWaiters,
 		Open:  func() int { return int(p.open.Load()) },
@@ -66,12 +74,33 @@ func (p *poolShare) apply() {
 	}
 }
 
+// waited returns for how long callers have been waiting. settle's own calls wait in the pool's line, but the
+// application's wait in database/sql, which reports only how many waits have begun. Those callers count as waiting
+// until a check finds an idle connection, so the pool may grow by one more than they need.
+func (p *poolShare) waited() time.Duration {
+	stats := p.db.Stats()
+	switch {
+	case stats.Idle > 0 || stats.InUse == 0:
+		p.served, p.exhausted = stats.WaitCount, time.Time{}
+	case stats.WaitCount > p.served && p.exhausted.IsZero():
+		p.exhausted = time.Now()
+	}
+	if !p.setsSize() {
+		return 0
+	}
+	longest := database.Line(p.owner).Waited()
+	if p.forApp && !p.exhausted.IsZero() {
+		longest = max(longest, time.Since(p.exhausted))
+	}
+	return longest
+}
+
 // serveWaiters opens connections while all are in use and the pool may have more. database/sql does not serve its waiting
 // callers when the size is raised, but it passes them a connection that is returned.
 func (p *poolShare) serveWaiters(ctx context.Context) {
 	for {
 		stats := p.db.Stats()
-		if stats.Idle > 0 || stats.WaitCount == 0 || stats.InUse == 0 || stats.InUse >= stats.MaxOpenConnections {
+		if stats.Idle > 0 || stats.WaitCount == p.served || stats.InUse == 0 || stats.InUse >= stats.MaxOpenConnections {
 			return
 		}
 		c, err := p.db.Conn(ctx)
@@ -89,7 +118,7 @@ func (p *poolShare) connect(ctx context.Context, open func(context.Context) (*dr
 		case p == nil:
 			return c, err
 		case err == nil:
-			p.Connected(ctx, func(ctx context.Context) (int, error) { return countFree(ctx, c.nativeConn) })
+			p.Connected(ctx, func(ctx context.Context) (connlimit.Capacity, error) { return countFree(ctx, c.nativeConn) })
 			p.open.Add(1)
 			c.closed = sync.OnceFunc(func() { p.open.Add(-1) })
 			return c, nil
@@ -109,32 +138,34 @@ func (p *poolShare) connect(ctx context.Context, open func(context.Context) (*dr
 }
 
 // recount implements [connlimit.Count] with a connection of settle's pool.
-func (d *DB) recount(ctx context.Context) (free int, err error) {
+func (d *DB) recount(ctx context.Context) (capacity connlimit.Capacity, err error) {
 	c, err := d.killer.pool.Conn(ctx)
 	if err != nil {
-		return 0, err
+		return capacity, err
 	}
 	defer c.Close()
 	err = c.Raw(func(conn any) error {
-		free, err = countFree(ctx, conn.(driver.QueryerContext))
+		capacity, err = countFree(ctx, conn.(driver.QueryerContext))
 		return err
 	})
-	return free, err
+	return capacity, err
 }
 
 // countFree implements [connlimit.Count].
-func countFree(ctx context.Context, c driver.QueryerContext) (int, error) {
+func countFree(ctx context.Context, c driver.QueryerContext) (connlimit.Capacity, error) {
 	var limit, accountLimit, all, own sql.NullInt64
 	err := scanRow(ctx, c, "SELECT @@max_connections, @@max_user_connections", &limit, &accountLimit)
 	if err == nil {
 		err = scanRow(ctx, c, "SHOW GLOBAL STATUS LIKE 'Threads_connected'", new(sql.NullString), &all)
 	}
-	free := limit.Int64 - all.Int64
+	capacity := connlimit.Unlimited.Within(int(limit.Int64), int(all.Int64))
 	if err == nil && accountLimit.Int64 > 0 {
-		err = scanRow(ctx, c, "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE USER = SUBSTRING_INDEX(USER(), '@', 1)", &own)
-		free = min(free, accountLimit.Int64-own.Int64)
+		// USER() is name@host, and only the name can contain another @.
+		err = scanRow(ctx, c, `SELECT COUNT(*) FROM information_schema.PROCESSLIST
+			WHERE USER = LEFT(USER(), CHAR_LENGTH(USER()) - LOCATE('@', REVERSE(USER())))`, &own)
+		capacity = capacity.Within(int(accountLimit.Int64), int(own.Int64))
 	}
-	return int(free), err
+	return capacity, err
 }
 
 // scanRow reads the first row of a query on a connection that database/sql does not manage.

@@ -1,8 +1,10 @@
 package postgres
 
 import (
+	linked "container/list"
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,19 +21,23 @@ import (
 // shareServer sets up the configurations of both pools, which must not exist yet. A pool with a minimum size connects
 // as soon as it exists, so connections wait for a call of start, after d is complete.
 func (d *DB) shareServer(own, app *pgxpool.Config, logger *slog.Logger) (start func()) {
-	d.server = connlimit.NewServer(func(ctx context.Context) (free int, err error) {
+	d.server = connlimit.NewServer(func(ctx context.Context) (capacity connlimit.Capacity, err error) {
 		err = d.pool.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
-			free, err = countFree(ctx, c.Conn())
+			capacity, err = countFree(ctx, c.Conn())
 			return err
 		})
-		return free, err
+		return capacity, err
 	}, logger)
-	d.share = d.addShare(own, &d.pool, &d.db.Room, func() {
-		closeIdle(d.pool, established(d.pool.Stat())-d.share.Size())
-		d.line.Resized()
+	d.share = d.addShare(own, &d.pool, &d.db.Room, connlimit.Pool{
+		Name:   "settle",
+		Waited: func() time.Duration { return d.line.Waited() },
+		Resized: func() {
+			closeIdle(d.pool, established(d.pool.Stat())-d.share.Size())
+			d.line.Resized()
+		},
 	})
 	g := &gate{pool: &d.appPool, first: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
-	g.share = d.addShare(app, &d.appPool, &d.room, g.resized)
+	g.share = d.addShare(app, &d.appPool, &d.room, connlimit.Pool{Name: "application", Waited: g.waited, Resized: g.resized})
 	app.ConnConfig.Tracer = g
 	started := make(chan struct{})
 	own.BeforeConnect = func(ctx context.Context, _ *pgx.ConnConfig) error {
@@ -43,18 +49,18 @@ func (d *DB) shareServer(own, app *pgxpool.Config, logger *slog.Logger) (start f
 	return func() { close(started) }
 }
 
-// addShare makes the connections of config report to a new share. pool and room are set before the first connects.
-func (d *DB) addShare(config *pgxpool.Config, pool **pgxpool.Pool, room **database.Room, resized func()) (share *connlimit.Share) {
-	share = d.server.Add(connlimit.Pool{
-		Most: int(config.MaxConns), Resized: resized,
-		Open:  func() int { return established((*pool).Stat()) },
-		Least: func() int { return database.Needed(*room) },
-	})
+// addShare completes p, and makes the connections of config report to its new share. pool and room are set before
+// the first connects.
+func (d *DB) addShare(config *pgxpool.Config, pool **pgxpool.Pool, room **database.Room, p connlimit.Pool) *connlimit.Share {
+	p.Most = int(config.MaxConns)
+	p.Open = func() int { return established((*pool).Stat()) }
+	p.Least = func() int { return database.Needed(*room) }
+	share := d.server.Add(p)
 	setUp := config.AfterConnect
 	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {
 		err := setUp(ctx, c)
 		if err == nil {
-			share.Connected(ctx, func(ctx context.Context) (int, error) { return countFree(ctx, c) })
+			share.Connected(ctx, func(ctx context.Context) (connlimit.Capacity, error) { return countFree(ctx, c) })
 		}
 		return err
 	}
@@ -78,18 +84,26 @@ func closeIdle(p *pgxpool.Pool, n int) {
 }
 
 // countFree implements [connlimit.Count]. Behind a pooler, the limits apply to the pooler's connections instead.
-func countFree(ctx context.Context, c *pgx.Conn) (free int, err error) {
+func countFree(ctx context.Context, c *pgx.Conn) (connlimit.Capacity, error) {
 	var backend uint32
-	err = c.QueryRow(ctx, `SELECT pg_backend_pid(), least(
+	var server, role, db struct{ limit, used int }
+	err := c.QueryRow(ctx, `SELECT pg_backend_pid(),
 			current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
-				- coalesce(current_setting('reserved_connections', true)::int, 0) - count(*),
-			(SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user) - count(*) FILTER (WHERE usename = session_user),
-			(SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()) - count(*) FILTER (WHERE datname = current_database()))
-		FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL`, pgx.QueryExecModeSimpleProtocol).Scan(&backend, &free)
-	if backend != c.PgConn().PID() {
-		free = connlimit.Unlimited
+				- coalesce(current_setting('reserved_connections', true)::int, 0), count(*),
+			coalesce((SELECT rolconnlimit FROM pg_roles WHERE rolname = session_user), -1), count(*) FILTER (WHERE usename = session_user),
+			coalesce((SELECT datconnlimit FROM pg_database WHERE datname = current_database()), -1), count(*) FILTER (WHERE datname = current_database())
+		FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL`, pgx.QueryExecModeSimpleProtocol).
+		Scan(&backend, &server.limit, &server.used, &role.limit, &role.used, &db.limit, &db.used)
+	capacity := connlimit.Unlimited
+	if err != nil || backend != c.PgConn().PID() {
+		return capacity, err
 	}
-	return free, err
+	for _, of := range []struct{ limit, used int }{server, role, db} {
+		if of.limit >= 0 {
+			capacity = capacity.Within(of.limit, of.used)
+		}
+	}
+	return capacity, nil
 }
 
 // gate admits the callers of the application's pool. It is the pool's tracer, which is the only hook that runs before an
@@ -100,11 +114,15 @@ type gate struct {
 	first   chan struct{} // holds a token while a caller is at the head of the queue
 	changed chan struct{} // wakes that caller
 	passing atomic.Int32  // admitted callers that have no connection yet
+
+	mu      sync.Mutex  // guards callers
+	callers linked.List // when each running acquire began, oldest first
 }
 
 type (
 	openingKey struct{} // marks the gate's own acquire
 	failureKey struct{} // has the error of that acquire
+	callerKey  struct{} // has the element of gate.callers
 )
 
 // gatePoll is how often the first waiter checks the pool. A release is traced just before it takes effect, and a hijack
@@ -121,7 +139,11 @@ func (g *gate) TraceAcquireStart(ctx context.Context, pool *pgxpool.Pool, _ pgxp
 	if !g.guards(ctx, pool) {
 		return ctx
 	}
-	for began := time.Now(); g.admit(ctx); g.leave() {
+	began := time.Now()
+	g.mu.Lock()
+	ctx = context.WithValue(ctx, callerKey{}, g.callers.PushBack(began))
+	g.mu.Unlock()
+	for ; g.admit(ctx); g.leave() {
 		c, err := pool.Acquire(context.WithValue(ctx, openingKey{}, true))
 		if err == nil {
 			c.Release()
@@ -189,7 +211,20 @@ func (g *gate) signal() {
 func (g *gate) TraceAcquireEnd(ctx context.Context, pool *pgxpool.Pool, _ pgxpool.TraceAcquireEndData) {
 	if g.guards(ctx, pool) {
 		g.leave()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.callers.Remove(ctx.Value(callerKey{}).(*linked.Element))
 	}
+}
+
+// waited returns the age of the oldest running acquire, or 0.
+func (g *gate) waited() time.Duration {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if oldest := g.callers.Front(); oldest != nil {
+		return time.Since(oldest.Value.(time.Time))
+	}
+	return 0
 }
 
 // TraceRelease implements pgxpool.ReleaseTracer.

@@ -103,9 +103,11 @@ type Options struct {
 	// MaxConns is the size of each of the two pools that [Open] creates: one for consumers and
 	// publishers, and [DB.Pool]. The default is pool_max_conns of the DSN. It must be zero for [Wrap].
 	//
-	// Without either, a pool has up to 16 connections, or one per CPU if that is more. It also takes
-	// at most a quarter of its own and the server's free connections, so that replicas share the
-	// server. It keeps at least two, and one more for each worker that holds a connection.
+	// Without either, a pool has up to 16 connections, or one per CPU if that is more. It normally
+	// takes at most a quarter of its own and the server's free connections, so that replicas share the
+	// server. It keeps at least two, and one more for each worker that holds a connection. Once a
+	// caller has waited 2 s, the pool grows by one connection a second while a tenth of the server's
+	// limit stays free, or warns that it cannot.
 	MaxConns int
 	// Poll is the interval at which an idle consumer checks for messages. The queues of one table
 	// share a poll. Messages published through the same DB, and delayed messages that become due,

@@ -47,15 +47,17 @@ type traffic struct {
 	inFlight  int // the most requests per replica
 	requests  sync.WaitGroup
 	ended     chan struct{}
+	stop      func() // closes ended
 	begun     atomic.Int64
 	committed atomic.Int64
 }
 
 func (s *service) newTraffic(inFlight int) *traffic {
-	return &traffic{s: s, inFlight: inFlight, ended: make(chan struct{})}
+	ended := make(chan struct{})
+	return &traffic{s: s, inFlight: inFlight, ended: ended, stop: sync.OnceFunc(func() { close(ended) })}
 }
 
-// serve sends requests to r until finish is called or the test ends.
+// serve sends requests to r until stop is called or the test ends.
 func (tr *traffic) serve(r *replica) {
 	ctx := tr.s.t.Context()
 	ticker := time.NewTicker(200 * time.Millisecond)
@@ -92,7 +94,7 @@ func (tr *traffic) awaitRequests(n int64) {
 
 // finish ends the traffic, and waits until its jobs have run.
 func (tr *traffic) finish() {
-	close(tr.ended)
+	tr.stop()
 	tr.requests.Wait()
 	tr.s.await("all jobs have run", func() bool { return tr.s.handled.Load() >= tr.committed.Load() })
 	tr.s.t.Log(tr.committed.Load(), "transactions,", tr.s.line.Connections(), "connections")
@@ -117,16 +119,23 @@ func TestDefaultPools_FitATableLockDuringADeploy(t *testing.T) {
 	t.Run(sqltest.Postgres, func(t *testing.T) {
 		testTableLock(t, newService(t, sqltest.Postgres, defaultLimit), "pgx", "BEGIN; LOCK TABLE shop_jobs", "COMMIT")
 	})
-	t.Run(sqltest.MySQL, func(t *testing.T) {
-		testTableLock(t, newService(t, sqltest.MySQL, defaultMySQLLimit), "mysql", "LOCK TABLES shop_jobs WRITE", "UNLOCK TABLES")
-	})
+	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
+		t.Run(kind, func(t *testing.T) {
+			testTableLock(t, newService(t, kind, defaultMySQLLimit), "mysql", "LOCK TABLES shop_jobs WRITE", "UNLOCK TABLES")
+		})
+	}
 }
 
+// testTableLock holds a lock for 10 s, so that the pools grow as far as they may. One replica starts with the
+// lock, and two start after that growth.
 func testTableLock(t *testing.T, s *service, driver, lock, unlock string) {
 	replicas := s.newReplicas(13)
 	tr := s.newTraffic(50)
-	s.start(replicas[:10], tr.serve)
+	s.start(replicas[:10], nil)
 	s.awaitReady(replicas[:10])
+	for _, r := range replicas[:10] {
+		tr.serve(r)
+	}
 
 	owner, err := sql.Open(driver, s.ownerDSN)
 	require.NoError(t, err)
@@ -134,11 +143,18 @@ func testTableLock(t *testing.T, s *service, driver, lock, unlock string) {
 	owner.SetMaxOpenConns(1)
 	_, err = owner.ExecContext(t.Context(), lock)
 	require.NoError(t, err)
-	s.start(replicas[10:], tr.serve)
-	tr.awaitRequests(100) // 2 s
+	s.start(replicas[10:11], tr.serve)
+	time.Sleep(7 * time.Second)
+	s.start(replicas[11:], tr.serve)
+	time.Sleep(3 * time.Second)
+	t.Log(s.line.Connections(), "connections at the end of the lock")
+	tr.stop() // on a slow machine, further requests would only add to the backlog
 	_, err = owner.ExecContext(t.Context(), unlock)
 	require.NoError(t, err)
 
 	s.awaitReady(replicas)
+	for _, r := range replicas[10:] { // they may have begun to serve after the traffic had stopped
+		tr.request(t.Context(), r)
+	}
 	tr.finish()
 }

@@ -58,6 +58,20 @@ func (l *Line) Resized() {
 	l.dispatch(time.Now())
 }
 
+// Waited returns for how long a call has been waiting that a larger pool would admit, or 0. It ignores chores
+// and purges, which mostly wait for each other.
+func (l *Line) Waited() (longest time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for class, waiting := range l.waiting[:Chore] {
+		// The application's calls on one table also wait while the last slot is free.
+		if len(waiting) > 0 && (l.free(Claim) <= 0 || Class(class) == App) {
+			longest = max(longest, time.Since(waiting[0].arrived))
+		}
+	}
+	return longest
+}
+
 // mark is the context value of a call.
 type mark struct {
 	Call

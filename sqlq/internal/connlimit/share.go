@@ -10,37 +10,61 @@ import (
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/util/throttle"
 )
 
 // This file sizes the pools that have no explicit size. Such a pool may have a quarter of the connections that
 // are available to it, which are its own and the server's free ones. Any number of pools that follow this rule
 // end up with equal sizes, and leave some connections free. For example, with 97 connections, the two pools of
 // one process keep their full size of 16, and the twenty pools of ten busy processes get three or four each.
-
-// Unlimited is the number of free connections if the server's limit does not apply, as behind a pooler.
-const Unlimited = math.MaxInt32 / 2
+//
+// That quarter can be too small, for example if each caller takes a second connection while it holds one. A pool
+// whose callers keep waiting therefore grows beyond it, as long as a tenth of the server's limit stays free.
+// watch.go has that rule.
 
 const (
-	shareDivisor = 4
-	// recountEvery is how often a process counts while its pools may have to shrink or grow.
-	recountEvery = 2 * time.Second
-	// A caller whose pool has no connection tries to open one every retryEvery, for up to maxWait.
+	shareDivisor   = 4
+	reserveDivisor = 10
+	// A caller whose pool has no connection tries to open one every retryEvery, for up to maxWait. That
+	// outlasts a usual table lock, during which no other pool returns a connection.
 	retryEvery = 100 * time.Millisecond
-	maxWait    = 5 * time.Second
+	maxWait    = 30 * time.Second
 )
 
 var countTask = outage.Task{Name: "counting the server's connections", Effect: "pools shrink only when the server rejects a connection"}
 
-// Count returns how many more connections the server would accept from this account.
-type Count func(context.Context) (free int, err error)
+// Capacity is how many more connections the server would accept from this account.
+type Capacity struct {
+	free  int
+	spare int // without the tenth of each limit that stays free; may be negative
+}
+
+// Unlimited is the capacity if no limit applies, as behind a pooler.
+var Unlimited = Capacity{free: math.MaxInt32 / 2, spare: math.MaxInt32 / 2}
+
+// Within returns the capacity that is left under a further limit, of which used connections are open.
+func (c Capacity) Within(limit, used int) Capacity {
+	reserve := (limit + reserveDivisor - 1) / reserveDivisor
+	return Capacity{free: min(c.free, limit-used), spare: min(c.spare, limit-used-reserve)}
+}
+
+// plus returns the capacity after n connections have closed.
+func (c Capacity) plus(n int) Capacity { return Capacity{free: c.free + n, spare: c.spare + n} }
+
+// Count asks the server for its capacity.
+type Count func(context.Context) (Capacity, error)
 
 // Pool describes a pool to [Server.Add].
 type Pool struct {
+	Name    string     // for the log
 	Most    int        // its size while the server has room
 	Least   func() int // the connections that its workers need
 	Open    func() int // its established connections
 	Resized func()     // applies [Share.Size], and closes the idle connections beyond it
-	// Grown is called after each periodic count, and may block. It is optional.
+	// Waited returns for how long a caller has been waiting for a connection, or 0. Only one goroutine
+	// calls it.
+	Waited func() time.Duration
+	// Grown is called after each periodic check, and may block. It is optional.
 	Grown func(context.Context)
 }
 
@@ -55,14 +79,15 @@ type Server struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu       sync.Mutex // guards the fields below, and Share.size
-	free     int        // at the last count
-	counting bool       // recount is running
+	mu       sync.Mutex // guards the fields below, and those of each Share
+	capacity Capacity   // at the last count
+	watching bool       // watch is running
+	changed  bool       // a pool has connected or was rejected since watch last checked
 }
 
 // NewServer returns a Server whose periodic counts use count. logger may be nil.
 func NewServer(count Count, logger *slog.Logger) *Server {
-	s := &Server{count: count, logger: logger, free: Unlimited}
+	s := &Server{count: count, logger: logger, capacity: Unlimited}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -86,9 +111,13 @@ func (s *Server) Close() {
 
 // Share is the size of one pool.
 type Share struct {
-	pool   Pool
-	server *Server
-	size   int
+	pool     Pool
+	server   *Server
+	warnings throttle.Gate
+
+	size     int
+	grown    int  // the size to which waiting callers have raised the pool, or 0
+	rejected bool // the server has rejected a connection since watch last checked
 }
 
 // Size returns how many connections the pool may have now.
@@ -104,29 +133,34 @@ func (p *Share) IsReduced() bool { return p.Size() < p.pool.Most }
 // Connected is called with a new connection that Pool.Open does not include yet. It counts on that connection,
 // unless the pool could keep it whatever the result.
 func (p *Share) Connected(ctx context.Context, count Count) {
+	s := p.server
+	defer s.keepWatching()
 	if p.pool.Open() < p.pool.Least() && !p.IsReduced() {
 		return
 	}
-	s := p.server
-	free, err := count(ctx)
+	capacity, err := count(ctx)
 	s.check.Record(ctx, logs.For(ctx, s.logger), countTask, err)
 	if err != nil {
-		free = Unlimited
+		capacity = Unlimited
 	}
-	s.observe(free, p)
+	s.observe(capacity, p)
 }
 
 // Rejected is called when the server has rejected a connection because of a limit. Until the next count, the pool
 // makes do with the connections that it has, and the other pools yield theirs.
 func (p *Share) Rejected() {
-	for _, other := range p.server.shares {
-		size := max(p.pool.Open(), 1)
-		if other != p {
-			size = min(other.Size(), other.sizeFor(0))
+	s := p.server
+	s.mu.Lock()
+	p.rejected = true
+	s.mu.Unlock()
+	for _, other := range s.shares {
+		size := min(other.Size(), other.fit(Capacity{}))
+		if other == p {
+			size = max(p.pool.Open(), 1)
 		}
-		p.server.resize(other, size)
+		other.resize(size)
 	}
-	p.server.keepCounting()
+	s.keepWatching()
 }
 
 // Retries reports whether a caller should ask its pool again after [Share.Rejected]. If the pool has no connection to
@@ -135,89 +169,38 @@ func (p *Share) Retries(ctx context.Context, began time.Time) bool {
 	return p.pool.Open() > 0 || time.Since(began) < maxWait && ctxtime.Sleep(ctx, retryEvery)
 }
 
-func (p *Share) sizeFor(free int) int {
-	return max((max(free, 0)+p.pool.Open())/shareDivisor, p.pool.Least())
+// fit returns the pool's size for a capacity. The pool keeps what it has grown by, or its callers would soon
+// wait again. It loses that growth once it no longer uses its quarter, and as far as other pools have
+// taken the connections that must stay free.
+func (p *Share) fit(c Capacity) int {
+	open := p.pool.Open()
+	quarter := max((max(c.free, 0)+open)/shareDivisor, p.pool.Least())
+	p.server.mu.Lock()
+	defer p.server.mu.Unlock()
+	p.grown = min(p.grown, open+c.spare)
+	if open < quarter || c.free <= 0 {
+		p.grown = 0
+	}
+	return max(quarter, p.grown)
 }
 
-// mayShrink reports whether the server is so full that the pool is reduced, or soon may be.
-func (p *Share) mayShrink(free int) bool { return free < 2*shareDivisor*p.pool.Most }
-
 // observe sizes all pools from a count. connecting is the pool whose new connection has counted, or nil.
-func (s *Server) observe(free int, connecting *Share) {
+func (s *Server) observe(c Capacity, connecting *Share) {
 	s.mu.Lock()
-	s.free = free
+	s.capacity = c
 	s.mu.Unlock()
 	for _, p := range s.shares {
 		if p == connecting {
-			s.resize(p, p.sizeFor(free+1))
+			p.resize(p.fit(c.plus(1)))
 		} else {
-			s.resize(p, p.sizeFor(free))
-		}
-		if p.mayShrink(free) {
-			s.keepCounting()
+			p.resize(p.fit(c))
 		}
 	}
 }
 
-func (s *Server) resize(p *Share, size int) {
-	s.mu.Lock()
+func (p *Share) resize(size int) {
+	p.server.mu.Lock()
 	p.size = min(size, p.pool.Most)
-	s.mu.Unlock()
+	p.server.mu.Unlock()
 	p.pool.Resized()
-}
-
-// keepCounting starts recount, unless that is running.
-func (s *Server) keepCounting() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !s.counting && s.ctx.Err() == nil {
-		s.counting = true
-		s.running.Go(s.recount)
-	}
-}
-
-// recount counts periodically, for as long as a count could change what a pool does.
-func (s *Server) recount() {
-	for ctxtime.Sleep(s.ctx, recountEvery) && s.needsCount() {
-		for _, p := range s.shares { // after a rejection, the count itself may need another connection
-			s.resize(p, max(p.Size(), p.pool.Least()))
-		}
-		ctx, cancel := context.WithTimeout(s.ctx, recountEvery)
-		// Connected reports an error that recurs. Any other means that the server is unavailable or the pool is busy.
-		if free, err := s.count(ctx); err == nil {
-			s.observe(free, nil)
-		}
-		cancel()
-		for _, p := range s.shares {
-			p.grown()
-		}
-	}
-}
-
-func (p *Share) grown() {
-	if p.pool.Grown != nil {
-		ctx, cancel := context.WithTimeout(p.server.ctx, recountEvery)
-		defer cancel()
-		p.pool.Grown(ctx)
-	}
-}
-
-// needsCount reports whether a reduced pool is full, or a pool has connections that it may soon have to give up. If not,
-// recount must return.
-func (s *Server) needsCount() bool {
-	s.mu.Lock()
-	free := s.free
-	s.counting = false // a change from here on starts another recount
-	s.mu.Unlock()
-	for _, p := range s.shares {
-		open := p.pool.Open()
-		if p.IsReduced() && open >= p.Size() || open > p.pool.Least() && p.mayShrink(free) {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			isOnly := !s.counting
-			s.counting = true
-			return isOnly
-		}
-	}
-	return false
 }
