@@ -49,7 +49,7 @@ type farQueue[Q queue] struct {
 	open     func(far bool) app.DB[Q]
 	queue    Q
 	length   func(n int) time.Duration // of the nth start; concurrent claims can reorder the jobs
-	cut      *atomic.Bool              // disconnects the first process from PostgreSQL
+	cut      *atomic.Bool              // disconnects the first process from the database
 	fails    func(n int) bool          // whether the nth start fails; may be nil
 	apps     [2]*app.App[Q]            // by process
 	consumed [2]Q                      // by process
@@ -94,17 +94,23 @@ func farPostgres(t *testing.T, o postgres.Options, change func(*sqlq.Table), tes
 	})
 }
 
-// farMySQL runs a test on MySQL.
-func farMySQL(t *testing.T, test func(*testing.T, *farQueue[*mysql.Queue])) {
+// farMySQL runs a test on MySQL. change may be nil.
+func farMySQL(t *testing.T, change func(*sqlq.Table), test func(*testing.T, *farQueue[*mysql.Queue])) {
 	d := newMySQL(t)
+	table := sqlq.Jobs("jobs", "")
+	if change != nil {
+		change(&table)
+	}
 	fakeclock.Test(t, func(t *testing.T) {
-		test(t, newFarQueue(t, sqlq.Jobs("jobs", ""), func(far bool) app.DB[*mysql.Queue] {
+		var f *farQueue[*mysql.Queue]
+		f = newFarQueue(t, table, func(far bool) app.DB[*mysql.Queue] {
 			d := d
 			if far {
-				d.through = func(c net.Conn) net.Conn { return farConn{c} }
+				d.through = func(c net.Conn) net.Conn { return cuttableConn{farConn{c}, f.cut} }
 			}
 			return d.open(t, fakeclock.Fault{})
-		}))
+		})
+		test(t, f)
 	})
 }
 
@@ -271,7 +277,7 @@ func TestPrefetch_KeepsWorkersBusy(t *testing.T) {
 		farPostgres(t, postgres.Options{}, nil, func(_ *testing.T, f *farQueue[*postgres.Queue]) { f.assertWorkersBusy(app.FairBy(control.ByKey)) })
 	})
 	t.Run("MySQL", func(t *testing.T) {
-		farMySQL(t, func(_ *testing.T, f *farQueue[*mysql.Queue]) { f.assertWorkersBusy() })
+		farMySQL(t, nil, func(_ *testing.T, f *farQueue[*mysql.Queue]) { f.assertWorkersBusy() })
 	})
 }
 
@@ -507,7 +513,7 @@ func TestPrefetch_NeverCommitsAClaimOfAJobWithOneAttempt(t *testing.T) {
 		farPostgres(t, postgres.Options{}, nil, func(_ *testing.T, f *farQueue[*postgres.Queue]) { f.assertOneAttemptJobsStayUnclaimed() })
 	})
 	t.Run("MySQL", func(t *testing.T) {
-		farMySQL(t, func(_ *testing.T, f *farQueue[*mysql.Queue]) { f.assertOneAttemptJobsStayUnclaimed() })
+		farMySQL(t, nil, func(_ *testing.T, f *farQueue[*mysql.Queue]) { f.assertOneAttemptJobsStayUnclaimed() })
 	})
 }
 
