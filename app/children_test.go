@@ -22,6 +22,11 @@ import (
 
 var errBroken = settle.Permanent(errors.New("broken"))
 
+// largeResult is too large for the steps of a parent, which therefore needs its child's row in every run.
+var largeResult = strings.Repeat("x", 64<<10)
+
+func returnsLargeResult(context.Context, *settle.Delivery) (string, error) { return largeResult, nil }
+
 func fails(context.Context, *settle.Delivery) (string, error) { return "", errBroken }
 
 func TestMap_ReturnsTheResultsOfATree(t *testing.T) {
@@ -149,7 +154,7 @@ func TestMap_FailsForADeletedChild(t *testing.T) {
 
 func TestDeleteJobs_OfCompletedJobsKeepsTheChildrenOfAWaitingParent(t *testing.T) {
 	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
-		f.define("leaf", func(context.Context, *settle.Delivery) (string, error) { return "done", nil })
+		f.define("leaf", returnsLargeResult)
 		reached := make(chan struct{}, 100)
 		parent := func(ctx context.Context, d *settle.Delivery) (string, error) {
 			result, err := calls([]string{"leaf"}, job.To("other"))(ctx, d)
@@ -170,7 +175,7 @@ func TestDeleteJobs_OfCompletedJobsKeepsTheChildrenOfAWaitingParent(t *testing.T
 		assert.Equal(t, []int{0, 1}, []int{r.Done, r.Failed})
 
 		f.send(id, "yes")
-		assert.Equal(t, "(done)", f.result(id))
+		assert.Equal(t, "("+largeResult+")", f.result(id))
 		child := f.children(id, "all")[0]
 		r, err = f.deleteJobs(t.Context(), sqlq.JobFilter{State: sqlq.JobCompleted, RowID: child})
 		require.NoError(t, err)
@@ -217,6 +222,7 @@ func TestDeleteJobs_ErasesDescendantsAndSignals(t *testing.T) {
 
 func TestRetention_KeepsChildrenUntilTheirParentSucceeds(t *testing.T) {
 	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		f.define("child", returnsLargeResult)
 		id := f.enqueue("root", func(ctx context.Context, d *settle.Delivery) (string, error) {
 			result, err := calls([]string{"child"}, job.To("other"))(ctx, d)
 			_, waitErr := awaitsApproval(days)(ctx, d)
@@ -235,7 +241,7 @@ func TestRetention_KeepsChildrenUntilTheirParentSucceeds(t *testing.T) {
 		children, batches := purge()
 		assert.Equal(t, []int64{0, 1}, []int64{children, batches})
 		f.send(id, "yes")
-		assert.Equal(t, "(result of child)", f.result(id))
+		assert.Equal(t, "("+largeResult+")", f.result(id))
 		children, batches = purge()
 		assert.Equal(t, []int64{1, 1}, []int64{children, batches})
 	})

@@ -1,6 +1,7 @@
 package app_test
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"testing"
@@ -63,7 +64,7 @@ func eachFlows(t *testing.T, c app.Config, test func(*testing.T, *flows)) {
 func newFlows[Q app.Queue](t *testing.T, db app.DB[Q], c app.Config) *flows {
 	f := &flows{t: t, db: db.Database(), log: new(logLines), functions: map[string]flowFunc{}, runs: map[string]int{}}
 	c.Logger = f.log.logger()
-	c.Batches.Every = 20 * time.Millisecond
+	c.Batches.Every = cmp.Or(c.Batches.Every, 20*time.Millisecond)
 	a := app.New(db, c)
 	a.Runtime.DrainTimeout = time.Millisecond
 	main := a.Queue("main", 4)

@@ -72,9 +72,6 @@ func (h workflowHost[Q]) UseChildren() {
 	h.a.batches.markUsed()
 }
 
-// Hurry implements [workflow.Host].
-func (h workflowHost[Q]) Hurry() { batch.ChildrenOf(h.a.batches.Batches).Hurry() }
-
 // Job implements [workflow.Host].
 func (h workflowHost[Q]) Job(o workflow.Origin) (workflow.Job, error) {
 	a := h.a
@@ -87,15 +84,17 @@ func (h workflowHost[Q]) Job(o workflow.Origin) (workflow.Job, error) {
 	case o.HasDeadTable:
 		need = "dead letters in the job's own table, where a job keeps its id; remove Options.DeadLetter, or name a group"
 	default:
-		return batch.WorkflowJob(a.batches.Batches, o, a.allowsOneAttempt), nil
+		return batch.WorkflowJob(a.batches.Batches, o, a.attemptLimit), nil
 	}
 	return nil, settle.Permanent(fmt.Errorf("%w: signals and child jobs need %s", errors.ErrUnsupported, need))
 }
 
-// allowsOneAttempt reports whether this app consumes a queue with an attempt limit of 1.
-func (a *App[Q]) allowsOneAttempt(queue string) bool {
+// attemptLimit returns the attempt limit of a queue, if this app consumes it.
+func (a *App[Q]) attemptLimit(queue string) (limit int, known bool) {
 	a.queuesMu.Lock()
 	defer a.queuesMu.Unlock()
-	c := a.queues[queue]
-	return c != nil && c.maxAttempts == 1
+	if c := a.queues[queue]; c != nil {
+		return c.maxAttempts, true
+	}
+	return 0, false
 }

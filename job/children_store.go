@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -18,6 +19,9 @@ import (
 
 // childrenRecheck is how long a parent waits at most, in case its batch is finished by a process that cannot wake it.
 const childrenRecheck = time.Hour
+
+// ancestorRecheck is how long a job below a cancelled one waits before it tries its call again.
+const ancestorRecheck = 5 * time.Second
 
 // startChildren enqueues the children of a new call, and stops its branch unless there are none.
 func (c *stepCall) startChildren(ctx context.Context, job workflow.Job, msgs []settle.Message) error {
@@ -42,6 +46,10 @@ func (c *stepCall) commitBatch(ctx context.Context, entry steplog.Entry, transac
 		entry.Batch = batch
 		return history.Storing(s.Waiting(entry))
 	}, transact)
+	// The job waits until the cancellation reaches it, or the ancestor is resumed. An error could make it compensate.
+	if errors.Is(err, workflow.ErrBelowCancelled) {
+		return c.waitUntil("has a cancelled ancestor", time.Now().Add(ancestorRecheck))
+	}
 	if err != nil {
 		return err
 	}

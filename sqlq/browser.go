@@ -256,6 +256,9 @@ type JobResult struct {
 	// OpenBatches has the IDs of the open batches of which a child has lost a completion job to a deletion.
 	// If that job was meant to close the batch, close or cancel it yourself.
 	OpenBatches []string
+	// Parents has the IDs of the jobs that remain after a deletion, and of which it has deleted a child. Their
+	// steps may hold that child's arguments, result or error.
+	Parents []string
 }
 
 // JobError is the reason why one job was not changed.

@@ -161,6 +161,9 @@ func (s *shell) reportJobs(c change, r outcome, named bool) error {
 	if len(r.OpenBatches) > 0 {
 		fields["open_batches"] = r.OpenBatches
 	}
+	if len(r.Parents) > 0 {
+		fields["parents"] = r.Parents
+	}
 	isUnfinished := make(map[string]bool)
 	var unfinished []map[string]any
 	for _, job := range r.unfinished {
@@ -175,6 +178,9 @@ func (s *shell) reportJobs(c change, r outcome, named bool) error {
 	}
 	for _, id := range r.OpenBatches {
 		s.note("batch %s is still open, and a deleted completion job may have been meant to close it; see settle batches close", id)
+	}
+	for _, id := range r.Parents {
+		s.note("job %s remains, and its steps may hold the arguments, result or error of a deleted child", line(id, wide))
 	}
 	for _, e := range r.Refusals {
 		if !s.json && (!e.Skipped || skipFails && !isUnfinished[e.ID]) {

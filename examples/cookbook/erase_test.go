@@ -18,7 +18,8 @@ import (
 )
 
 // eraseCustomer deletes a customer with all schedules and jobs, or nothing. If one of the jobs is running,
-// the error matches sqlq.ErrInFlight; call it again later.
+// the error matches sqlq.ErrInFlight; call it again later. Do the same if the error names a parent that still
+// needs one of the jobs.
 func eraseCustomer(ctx context.Context, db *sql.DB, a *app.App[*sqlite.Queue], store *schedule.Store, customer string) error {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {

@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"math"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
@@ -27,8 +26,6 @@ type Host interface {
 	Accept(signal string, check func(*settle.Delivery) (json.RawMessage, error))
 	// UseChildren makes the process maintain child jobs.
 	UseChildren()
-	// Hurry reports that a child has ended or a parent has begun to wait, so the parent may soon continue.
-	Hurry()
 	// ReadableFormat returns the newest format of steps that all live workers of the table read.
 	ReadableFormat(ctx context.Context) int
 	// Job returns the Job of a row. Its error matches errors.ErrUnsupported if the row's queue cannot have waits.
@@ -94,6 +91,9 @@ type Final struct {
 // ErrChildRevived reports that a call is not over after all.
 var ErrChildRevived = errors.New("a failed child job was redriven or resumed")
 
+// ErrBelowCancelled reports that Start or Renew has changed nothing, because the job descends from a cancelled one.
+var ErrBelowCancelled = errors.New("an ancestor of the job was cancelled")
+
 // SnoozeNoter is implemented by the Native value of a test's delivery. A test skips a plain snooze, and the stored
 // steps do not show one that happens beside a wait.
 type SnoozeNoter interface{ NoteSnooze() }
@@ -111,8 +111,6 @@ type Child struct {
 	Final   sqlq.FinalState
 	Cause   string
 	Result  json.RawMessage
-	// Interrupted is when the child was cancelled during a run, if it was.
-	Interrupted time.Time
 	// MayRevive reports that the child has failed, and that a resume of its parent runs it again.
 	MayRevive bool
 	// Revive selects the child for [Job].Renew.

@@ -204,6 +204,7 @@ func (s *store) state(ctx context.Context, ex engine.Execer, id string) (state S
 // succeeds. Close does nothing if the batch is no longer open, and returns [ErrNotFound] if it does
 // not exist.
 func (b *Batch) Close(ctx context.Context) error {
+	defer b.bs.announce(database.BatchNotice{ID: b.id})
 	return b.bs.runOnPool(ctx, b.doing("closing"), func(ctx context.Context, s *store) error {
 		return database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 			_, err := s.move(ctx, tx, b.id, Closed, Open)
@@ -214,6 +215,7 @@ func (b *Batch) Close(ctx context.Context) error {
 
 // CloseIn is like [Batch.Close], but runs in the caller's transaction.
 func (b *Batch) CloseIn(ctx context.Context, tx engine.Execer) error {
+	defer b.bs.announce(database.BatchNotice{ID: b.id, Uncommitted: true})
 	return b.bs.run(ctx, tx, b.doing("closing"), func(s *store) error {
 		_, err := s.move(ctx, tx, b.id, Closed, Open)
 		return err

@@ -68,7 +68,8 @@ type Options struct {
 	DeadTable string
 	// Keep is how long the service keeps a finished batch. The default is 7 days.
 	Keep time.Duration
-	// Every is the interval at which the service checks closed batches. The default is 500 ms.
+	// Every is the interval at which the service checks a page of closed batches. The default is 500 ms. A batch
+	// does not wait for that if its last member ends in a process that runs the service.
 	Every time.Duration
 	// Control has the pauses, limits and workers that explain a [Stall]. It is only read. The default is the
 	// control table with the default name, in the schema of the job table. The app sets its own.
@@ -90,7 +91,9 @@ type Batches struct {
 
 	polled, examined *surveys // by the poll that finishes batches, and by all other checks
 
-	child childState
+	sweep   sweep
+	cancels chan struct{} // makes the service look for cancelling batches now
+	child   childState
 
 	outageWarnings           throttle.Gate
 	postponeCheck, noteCheck outage.Check
@@ -103,7 +106,7 @@ type Batches struct {
 func New(jobs Queue, o Options) *Batches {
 	bs := &Batches{db: jobs.Database(), jobs: engine.NewQueue(jobs.Database(), jobs.Table()), options: o}
 	bs.admin = admin.Of(bs.jobs)
-	bs.child.hurry = make(chan struct{}, 1)
+	bs.cancels = make(chan struct{}, 1)
 	bs.polled = new(surveys)
 	bs.examined = new(surveys)
 	bs.options.DeadTable = schema.DeadName(o.DeadTable)

@@ -51,73 +51,104 @@ func (s *store) cancel(ctx context.Context, id string) error {
 	case state != Cancelling:
 		return settle.Permanent(ErrFinished)
 	}
-	return s.cancelMembers(ctx, id)
+	_, err = s.cancelMembers(ctx, id)
+	return err
 }
 
 // resumeCancel is like [store.cancelMembers], but does not search the dead members at each call. A
 // cancelled batch can have to wait, for example for a child or an open transaction.
-func (s *store) resumeCancel(ctx context.Context, id string) error {
-	large, err := s.ids(ctx, fmt.Sprintf("SELECT b.id FROM %s AS b WHERE b.id = :id AND %s", s.batches, s.hasMany()), schema.Args{"id": id})
+func (s *store) resumeCancel(ctx context.Context, id string) (covered []string, err error) {
+	// The dead members of a call may have children, and a call has at most 10,000 members.
+	large, err := s.ids(ctx, fmt.Sprintf("SELECT b.id FROM %s AS b WHERE b.id = :id AND NOT (%s) AND %s", s.batches, schema.HoldsChildren, s.hasMany()), schema.Args{"id": id})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if len(large) == 0 {
 		return s.cancelMembers(ctx, id)
 	}
 	v, _, err := s.findPending(ctx, s.examined, surveyKey{id, Cancelling})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if len(v.pending) > 0 {
 		return s.cancelMembers(ctx, id)
 	}
-	_, err = s.cancelDescendants(ctx, id) // the service resumes each of them
-	return err
+	_, _, err = s.cancelDescendants(ctx, id) // the service resumes each of them
+	return nil, err
 }
 
-// cancelMembers cancels the members and descendants of a batch that have not ended. Cancelling takes
-// many transactions and frees workers, so it first postpones the waiting members of all of them.
-func (s *store) cancelMembers(ctx context.Context, id string) error {
-	tree, err := s.cancelDescendants(ctx, id)
+// cancelMembers cancels the members and descendants of a batch that have not ended, and returns the batches
+// that it has covered. Cancelling takes many transactions and frees workers, so it first stops the waiting
+// members of all of them.
+func (s *store) cancelMembers(ctx context.Context, id string) (covered []string, err error) {
+	plain, calls, err := s.cancelDescendants(ctx, id)
 	if err != nil {
-		tree = []string{id}
+		return nil, cmp.Or(s.cancelJobs(ctx, id, "1 = 1"), err)
 	}
 	first := s.leased()
-	if !s.postpone(ctx, tree) {
+	if len(plain) > 0 && !s.postpone(ctx, plain) {
 		first = "NOT " + first // keep the workers busy instead
 	}
+	rest, err := s.cancelWaitingChildren(ctx, calls)
 	for _, condition := range []string{first, "1 = 1"} {
-		for _, id := range tree {
+		for _, id := range slices.Concat(plain, rest) {
 			err = cmp.Or(err, s.cancelJobs(ctx, id, condition))
 		}
 	}
-	return err
+	covered = slices.Concat(plain, calls)
+	for _, id := range covered {
+		s.announce(database.BatchNotice{ID: id})
+	}
+	return covered, err
 }
 
-// cancelDescendants sets the unfinished descendants of a batch to Cancelling. It returns their ids
-// after that of the batch.
-func (s *store) cancelDescendants(ctx context.Context, id string) (tree []string, err error) {
-	text := fmt.Sprintf("SELECT id FROM %s WHERE parent_id = :id AND %s ORDER BY id", s.batches, in("state", Open, Closed, Cancelling))
+// cancelDescendants sets the unfinished descendants of a batch to Cancelling, a level at a time. Those are its
+// child batches, and the calls of its members if it is a call itself. It returns the batches of the tree that
+// are cancelling, with each before its descendants.
+func (s *store) cancelDescendants(ctx context.Context, id string) (plain, calls []string, err error) {
 	err = database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
-		tree = []string{id}
-		for i := 0; i < len(tree); i++ {
-			children, err := s.idsIn(ctx, tx, text, schema.Args{"id": tree[i]})
+		plain, calls = nil, nil
+		for todo := []string{id}; len(todo) > 0; {
+			level := todo[:min(len(todo), cancelRows)]
+			todo = todo[len(level):]
+			var allCalls []string
+			among, args := s.among("", level)
+			text := fmt.Sprintf("SELECT b.id, b.state, %s FROM %s AS b WHERE b.id %s", schema.HoldsChildren, s.batches, among)
+			err := s.query(ctx, tx, text, args, func(rows driver.Rows) error {
+				var id, state string
+				var isCall bool
+				err := rows.Scan(&id, &state, &isCall)
+				if isCall {
+					allCalls = append(allCalls, id)
+				}
+				switch {
+				case State(state) != Cancelling:
+				case isCall:
+					calls = append(calls, id)
+				default:
+					plain = append(plain, id)
+				}
+				return err
+			})
 			if err != nil {
 				return err
 			}
-			for _, child := range children {
-				state, err := s.move(ctx, tx, child, Cancelling, Open, Closed)
-				if err != nil {
-					return err
-				}
-				if state == Cancelling {
-					tree = append(tree, child)
-				}
+			children, err := s.idsIn(ctx, tx, fmt.Sprintf("SELECT id FROM %s WHERE parent_id %s AND %s ORDER BY id", s.batches, among, in("state", Open, Closed, Cancelling)), args)
+			for i := 0; err == nil && i < len(children); i++ {
+				_, err = s.move(ctx, tx, children[i], Cancelling, Open, Closed)
 			}
+			if err != nil {
+				return err
+			}
+			below, err := s.cancelCallsOf(ctx, tx, allCalls)
+			if err != nil {
+				return err
+			}
+			todo = append(append(todo, children...), below...)
 		}
 		return nil
 	})
-	return tree, err
+	return plain, calls, err
 }
 
 // leased returns the condition that a consumer has claimed the member t.

@@ -1,17 +1,17 @@
 package batch
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/workflow"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -19,20 +19,20 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file creates and reads the batches that hold the children of a job; see job.Type.Map. Such a batch is created
+// This file creates the batches that hold the children of a job; see job.Type.Map. Such a batch is created
 // closed, in the transaction that stores it in its parent's steps. children_service.go maintains it.
 
-// WorkflowJob returns the database's side of a running job of the table. isOneAttempt reports whether a queue
-// allows one attempt. It is meant for package app.
-func WorkflowJob(bs *Batches, o workflow.Origin, isOneAttempt func(queue string) bool) workflow.Job {
-	return &parent{bs: bs, Origin: o, isOneAttempt: isOneAttempt}
+// WorkflowJob returns the database's side of a running job of the table. limitOf returns the attempt limit of a
+// queue if this process consumes it. It is meant for package app.
+func WorkflowJob(bs *Batches, o workflow.Origin, limitOf func(queue string) (limit int, known bool)) workflow.Job {
+	return &parent{bs: bs, Origin: o, limitOf: limitOf}
 }
 
 // parent implements [workflow.Job].
 type parent struct {
 	bs *Batches
 	workflow.Origin
-	isOneAttempt func(queue string) bool
+	limitOf func(queue string) (limit int, known bool)
 }
 
 // IsOrdered implements [workflow.Job].
@@ -45,14 +45,13 @@ func (p *parent) SignalPending(ctx context.Context, signal, round string) (bool,
 
 // Start implements [workflow.Job].
 func (p *parent) Start(ctx context.Context, children []settle.Message, keep workflow.StoreFunc) error {
-	for i := range children {
-		if children[i].Priority == workflow.InheritedPriority {
-			children[i].Priority = 0
-		}
-	}
 	return p.commit(ctx, children[0].Type, keep, func(ctx context.Context, s *store, tx engine.Execer, id string) error {
+		msgs := cloneMessages(children)
+		if err := p.inheritPriority(ctx, s, tx, msgs); err != nil {
+			return err
+		}
 		_, err := s.add(ctx, tx, id, schema.NewID(), func(tx engine.Execer) error {
-			return s.queue("", p.Table.GroupValue).PublishIn(ctx, tx, cloneMessages(children)...)
+			return s.queue("", p.Table.GroupValue).PublishIn(ctx, tx, msgs...)
 		})
 		if fatal(err) == nil { // the rejection of one child would recur
 			err = settle.Permanent(err)
@@ -61,9 +60,32 @@ func (p *parent) Start(ctx context.Context, children []settle.Message, keep work
 	})
 }
 
+// inheritPriority gives the job's priority to the children that have none.
+func (p *parent) inheritPriority(ctx context.Context, s *store, tx engine.Execer, children []settle.Message) (err error) {
+	var priority sql.NullInt64
+	if l := s.layout; l.Has(schema.RolePriority) {
+		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(schema.RolePriority, "t"), l.Ref(), l.Among("t"))
+		_, err = s.queryRow(ctx, tx, text, schema.Args{"among": s.db.Dialect.List(l.ParseIDs([]string{p.ID}))}, &priority)
+	}
+	for i := range children {
+		if children[i].Priority == workflow.InheritedPriority {
+			children[i].Priority = int(priority.Int64)
+		}
+	}
+	return err
+}
+
 // Renew implements [workflow.Job].
 func (p *parent) Renew(ctx context.Context, old string, children []workflow.Child, keep workflow.StoreFunc) error {
 	return p.commit(ctx, children[0].Message.Type, keep, func(ctx context.Context, s *store, tx engine.Execer, id string) error {
+		stored, err := p.readChildren(ctx, s, tx, []string{old})
+		if err != nil {
+			return err
+		}
+		revivals := make(map[string]*admin.Ended, len(stored))
+		for _, child := range stored {
+			revivals[child.ID] = child.revival
+		}
 		var ids []any
 		var revived []admin.Ended
 		added := map[string]int64{}
@@ -73,8 +95,8 @@ func (p *parent) Renew(ctx context.Context, old string, children []workflow.Chil
 				return err
 			}
 			ids = append(ids, row)
-			if child.Revive {
-				revived = append(revived, admin.Ended{ID: row, Queue: child.Queue, Interrupted: child.Interrupted})
+			if revival := revivals[child.ID]; child.Revive && revival != nil {
+				revived = append(revived, *revival)
 			}
 			if child.Pending || child.Final != "" { // any other may be in a dead-letter queue, which is no queue of the batch
 				added[child.Queue]++
@@ -104,14 +126,17 @@ func (p *parent) commit(ctx context.Context, name string, keep workflow.StoreFun
 	own := p.Values.Replace(ctx)
 	noting, wakeConsumers := p.bs.db.Noting(ctx)
 	err := p.bs.run(own, p.bs.db.DB, "starting child jobs", func(s *store) error {
-		job, err := s.checkParent(own, p.ID)
+		parent, err := s.checkParent(own, p.ID)
 		if err != nil {
 			return err
 		}
 		return database.CommitLimited(own, s.db, func(tx engine.Execer) error {
+			if below, err := s.hasCancelledAncestor(own, tx, parent); below || err != nil {
+				return cmp.Or(err, settle.Permanent(workflow.ErrBelowCancelled))
+			}
 			id := p.bs.newBatch().id
 			// The queues of the children report their own problems, and a child may wait for days.
-			if err := s.create(own, tx, id, &definition{name: name, notes: notes{StallAfter: -1}, parentJob: job}); err != nil {
+			if err := s.create(own, tx, id, &definition{name: name, notes: notes{StallAfter: -1}, parentJob: parent}); err != nil {
 				return err
 			}
 			if err := fill(noting, s, tx, id); err != nil {
@@ -128,66 +153,41 @@ func (p *parent) commit(ctx context.Context, name string, keep workflow.StoreFun
 
 // checkParent returns the id of a job as the table of children stores it.
 func (s *store) checkParent(ctx context.Context, id string) (int64, error) {
-	job, err := strconv.ParseInt(id, 10, 64)
-	if err != nil || job == 0 || s.layout.Column(schema.RoleID).Kind != schema.KindInteger {
+	parent, err := strconv.ParseInt(id, 10, 64)
+	if err != nil || parent == 0 || s.layout.Column(schema.RoleID).Kind != schema.KindInteger {
 		return 0, settle.Permanent(fmt.Errorf("%w: child jobs need a table whose ids are integers", errors.ErrUnsupported))
 	}
-	return job, s.checkChildrenTable(ctx)
+	return parent, s.checkChildrenTable(ctx)
 }
 
 // Children implements [workflow.Job].
 func (p *parent) Children(ctx context.Context, batches []string) (map[string][]workflow.Child, error) {
 	ctx = p.Values.Replace(ctx)
 	primary := database.Primary(p.bs.db)
-	finished := map[string][]workflow.Child{}
+	finished := make(map[string][]workflow.Child, len(batches))
+	for _, id := range batches {
+		finished[id] = nil
+	}
 	err := p.bs.run(ctx, p.bs.db.DB, "reading child jobs", func(s *store) error {
-		for _, id := range batches {
-			unfinished, err := s.queryRow(ctx, primary, "SELECT 1 FROM "+s.batches+" WHERE id = :id AND finished_at IS NULL", schema.Args{"id": id}, new(int))
-			if err == nil && !unfinished {
-				finished[id], err = s.readChildren(ctx, primary, id)
-			}
+		for page := range slices.Chunk(batches, cancelRows) {
+			among, args := s.among("id", page)
+			// COALESCE rules out the index of finish times.
+			unfinished, err := s.idsIn(ctx, primary, fmt.Sprintf("SELECT id FROM %s WHERE %s AND COALESCE(finished_at, 0) = 0", s.batches, among), args)
 			if err != nil {
 				return err
 			}
-			for i := range finished[id] {
-				child := &finished[id][i]
-				oneAttempt := p.isOneAttempt(child.Queue) || hook.HasOneAttempt(child.Message.Type, child.Message.Headers.Get)
-				child.MayRevive = child.Final != "" && child.Final != sqlq.FinalSucceeded && !oneAttempt
+			for _, id := range unfinished {
+				delete(finished, id)
 			}
 		}
-		return nil
+		stored, err := p.readChildren(ctx, s, primary, slices.Sorted(maps.Keys(finished)))
+		for _, child := range stored {
+			child.MayRevive = child.revival != nil
+			finished[child.batch] = append(finished[child.batch], child.Child)
+		}
+		return err
 	})
 	return finished, err
-}
-
-// Finish implements [workflow.Job].
-func (p *parent) Finish(ctx context.Context, _ []workflow.Final, keep workflow.StoreFunc) error {
-	own := p.Values.Replace(ctx)
-	return database.CommitLimited(own, p.bs.db, func(tx engine.Execer) error { return keep(own, tx, "") })
-}
-
-func (s *store) readChildren(ctx context.Context, ex driver.Execer, id string) (children []workflow.Child, err error) {
-	l := s.layout
-	final := s.column(schema.RoleFinalState)
-	text := fmt.Sprintf("SELECT %s, %s, %s, %s, %s, CASE WHEN %s = '%s' THEN %s END FROM %s", l.Fields("t"), s.category(), s.group(),
-		s.column(schema.RoleResult), l.Out(schema.RoleCause, "t"), final, sqlq.FinalCancelled, s.column(schema.RoleHistory), s.members("", ":id"))
-	err = s.query(ctx, ex, text, schema.Args{"id": id}, func(rows driver.Rows) error {
-		scan := schema.NewScanner(l)
-		var category int
-		var group string
-		var result, cause, history sql.NullString
-		if err := rows.Scan(append(scan.Dest, &category, &group, &result, &cause, &history)...); err != nil {
-			return err
-		}
-		child := workflow.Child{
-			ID: schema.IDText(scan.ID), Message: scan.Message(l), Pending: category == isPending, Final: finalStates[category],
-			Cause: schema.Unmarked(cause.String), Result: []byte(result.String), Interrupted: admin.Interrupted(history.String),
-		}
-		child.Queue = admin.HomeQueue(group, child.Final, scan.Headers)
-		children = append(children, child)
-		return nil
-	})
-	return children, err
 }
 
 // ParentJob returns the id of the job whose children the batch holds, or "" if it is another kind of batch.
@@ -204,10 +204,10 @@ func (b *Batch) ParentJob(ctx context.Context) (id string, err error) {
 
 // parentJob returns the parent of a batch that holds children.
 func (s *store) parentJob(ctx context.Context, ex driver.Execer, batch string) (string, error) {
-	var job int64
-	found, err := s.queryRow(ctx, ex, "SELECT job_id FROM "+s.children+" WHERE batch_id = :id", schema.Args{"id": batch}, &job)
+	var parent int64
+	found, err := s.queryRow(ctx, ex, "SELECT job_id FROM "+s.children+" WHERE batch_id = :id", schema.Args{"id": batch}, &parent)
 	if !found {
 		return "", err
 	}
-	return strconv.FormatInt(job, 10), err
+	return strconv.FormatInt(parent, 10), err
 }

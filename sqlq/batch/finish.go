@@ -24,7 +24,7 @@ import (
 //  4. It stores the state, deletes the guard and inserts the completion jobs. A batch of child jobs wakes their
 //     parent instead, and does not finish while a worker holds that.
 //
-// It never waits for one of these locks. The next poll tries again.
+// It never waits for one of these locks. The service tries again.
 
 // candidate is a batch that may be able to finish.
 type candidate struct {
@@ -32,27 +32,25 @@ type candidate struct {
 	unsure bool // it has too many dead members to search for a pending one
 }
 
-// candidates returns the batches that are closed or cancelling, except those with an unfinished child
+// candidates returns those of the batches that are closed or cancelling, except those with an unfinished child
 // or an evident pending member. It reads a bounded number of members of each batch, and usually one.
-func (s *store) candidates(ctx context.Context) (all []candidate, err error) {
+func (s *store) candidates(ctx context.Context, ids []string) (all []candidate, err error) {
 	firstIsPending := fmt.Sprintf("(SELECT %s FROM %s LIMIT 1)", s.live(), s.byIndex(s.unprocessed("", "b.id"), "DESC"))
-	text := fmt.Sprintf("SELECT b.id, b.state, %s FROM %s AS b WHERE %s AND CASE WHEN %s THEN 0 WHEN %[1]s THEN 1 WHEN %[5]s THEN 0 ELSE 1 END = 1",
-		s.hasMany(), s.batches, in("b.state", Closed, Cancelling), firstIsPending, exists(s.pending("b.id")))
-	err = s.query(ctx, s.db.DB, text, schema.Args{}, func(rows driver.Rows) error {
-		var c candidate
-		err := rows.Scan(&c.id, (*string)(&c.state), &c.unsure)
-		all = append(all, c)
-		return err
-	})
-	if len(all) == 0 || err != nil {
-		return nil, err
+	for page := range slices.Chunk(ids, cancelRows) {
+		among, args := s.among("b.id", page)
+		text := fmt.Sprintf("SELECT b.id, b.state, %s FROM %s AS b WHERE %s AND CASE WHEN NOT %s THEN 0 WHEN %s THEN 0 WHEN %s THEN 0 WHEN %[1]s THEN 1 WHEN %[7]s THEN 0 ELSE 1 END = 1",
+			s.hasMany(), s.batches, among, "("+in("b.state", Closed, Cancelling)+")", firstIsPending, s.hasActiveChild(), exists(s.pending("b.id")))
+		err := s.query(ctx, database.Reader(s.db), text, args, func(rows driver.Rows) error {
+			var c candidate
+			err := rows.Scan(&c.id, (*string)(&c.state), &c.unsure)
+			all = append(all, c)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
 	}
-	parents, err := s.ids(ctx, fmt.Sprintf("SELECT DISTINCT parent_id FROM %s WHERE %s AND COALESCE(parent_id, '') <> ''", s.batches, in("state", Open, Closed, Cancelling)), schema.Args{})
-	slices.Sort(parents)
-	return slices.DeleteFunc(all, func(c candidate) bool {
-		_, waits := slices.BinarySearch(parents, c.id)
-		return waits
-	}), err
+	return all, nil
 }
 
 // tryFinish finishes a candidate unless it has a pending member, and records a failure.
@@ -83,12 +81,14 @@ func (s *store) tryFinish(ctx context.Context, c candidate) (done bool, err erro
 // has finished it.
 func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 	var jobs []completion
+	var parent string
 	noting, wakeParent := s.db.Noting(ctx)
 	err = database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 		st, err := s.verdict(ctx, tx, id)
 		if done = st != nil; !done {
 			return err
 		}
+		parent = st.Parent
 		var stored string
 		var now int64
 		if _, err := s.queryRow(ctx, tx, fmt.Sprintf("SELECT completions, %s FROM %s WHERE id = :id", s.side.Clock(), s.batches), schema.Args{"id": id}, &stored, &now); err != nil {
@@ -102,7 +102,7 @@ func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 		args := schema.Args{"id": id, "state": string(st.State), "at": now, "counts": string(counts), "completions": withoutContent(jobs)}
 		if stored == schema.WakesParent {
 			args["completions"] = stored
-			if err := s.wakeParent(noting, tx, id); err != nil {
+			if err := s.wakeParent(noting, tx, id, st.State); err != nil {
 				return err
 			}
 		}
@@ -120,6 +120,9 @@ func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 		return false, err
 	}
 	wakeParent()
+	if parent != "" {
+		s.announce(database.BatchNotice{ID: parent})
+	}
 	for _, c := range jobs {
 		s.jobs.WithQueue(cmp.Or(c.Prepared, &c).To).Wake()
 	}

@@ -1,11 +1,9 @@
 package batch
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,9 +24,7 @@ const (
 	// pollRest is the shortest pause after a poll, in multiples of its duration. It bounds the load
 	// that very many closed batches cause.
 	pollRest = 4
-	// orphanRest is like pollRest for the search for the children of cancelled jobs.
-	orphanRest = 50
-	maxRest    = 5 * time.Second // the longest such pause, and the pause after a failure
+	maxRest  = 5 * time.Second // the longest such pause, and the pause after a failure
 )
 
 var _ settle.Service = (*Batches)(nil)
@@ -58,12 +54,15 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 		opened atomic.Bool // the service has reported that its set-up works
 		purged purgePosition
 	)
+	notices := newNoticeQueue()
+	defer database.ListenForBatches(bs.db, bs.Table().Name, func(n database.BatchNotice) { notices.add(notice{BatchNotice: n}) })()
+	loops.Go(func() { bs.serveNotices(ctx, notices) })
 	for i, task := range [len(errs)]func(context.Context, *store) (pause time.Duration, err error){finishAll, cancelAll, purged.purgeOld} {
 		loops.Go(func() {
 			var failing outage.Memory
 			sleep := ctxtime.Sleep
-			if i == 0 {
-				sleep = bs.child.awaitPoll
+			if i == 1 {
+				sleep = bs.awaitCancellations
 			}
 			for pause := time.Duration(0); sleep(ctx, pause); {
 				pause = min(2*bs.options.Every, maxRest) // if the tables cannot be read
@@ -105,7 +104,7 @@ func (bs *Batches) canPoll(ctx context.Context) bool {
 	ctx, end := database.Admit(ctx, bs.db, admission.Poll, bs.Name(), callTimeout)
 	defer end()
 	err := bs.run(ctx, bs.db.DB, "checking the tables", func(s *store) error {
-		_, err := s.candidates(ctx)
+		_, err := s.candidates(ctx, []string{"none"})
 		return err
 	})
 	return err == nil
@@ -143,55 +142,43 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 	}
 }
 
-// finishAll finishes every batch that can finish. A batch that fails does not hold up the others.
-func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
-	poll, end := database.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
-	began := time.Now()
-	all, err := s.candidates(poll)
-	end()
-	rest := min(pollRest*time.Since(began), maxRest)
-	pause = max(s.options.Every, rest)
-	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // so that processes share the work
-	for _, c := range all {
-		done, failed := s.tryFinish(ctx, c)
-		if failed != nil && err == nil {
-			err = fmt.Errorf("finishing batch %q: %w", c.id, failed)
-		}
-		if done {
-			pause = rest // its parent may be next
-		}
+// awaitCancellations is like ctxtime.Sleep, but ends earlier when this process has begun a cancellation.
+func (bs *Batches) awaitCancellations(ctx context.Context, pause time.Duration) bool {
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-timer.C:
+	case <-bs.cancels:
+		return ctxtime.Sleep(ctx, min(pause, noticeRest))
 	}
-	if err != nil { // a failure is not repeated any sooner
-		rest = pause
-	}
-	s.child.rest.Store(int64(rest))
-	return pause, err
+	return ctx.Err() == nil
 }
 
 // cancelAll cancels the members that Cancel has not reached, or that were added or redriven since.
 func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*callTimeout)
 	defer cancel()
-	pause := 2 * s.options.Every
-	var orphansErr error
-	if s.child.used.Load() {
-		began := time.Now()
-		if orphansErr = s.cancelOrphans(ctx); orphansErr == nil {
-			orphansErr = s.cancelBelowDead(ctx)
-		}
-		pause = max(pause, min(orphanRest*time.Since(began), maxRest))
-	}
 	poll, end := database.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
-	cancelling := fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling)
+	// An id begins with its time, so a batch precedes its descendants, which its cancellation covers.
+	cancelling := fmt.Sprintf("SELECT id FROM %s WHERE state = '%s' ORDER BY id", s.batches, Cancelling)
 	ids, err := s.ids(poll, cancelling, schema.Args{})
 	if len(ids) > 0 { // a batch may have finished since, and its dead members may be redriven
 		ids, err = s.idsIn(poll, database.Primary(s.db), cancelling, schema.Args{})
 	}
 	end()
+	covered := make(map[string]bool)
 	for _, id := range ids {
-		if failed := s.resumeCancel(ctx, id); failed != nil && err == nil {
+		if covered[id] {
+			continue
+		}
+		tree, failed := s.resumeCancel(ctx, id)
+		if failed != nil && err == nil {
 			err = fmt.Errorf("cancelling batch %q: %w", id, failed)
 		}
+		for _, id := range tree {
+			covered[id] = true
+		}
 	}
-	return pause, cmp.Or(err, orphansErr)
+	return 2 * s.options.Every, err
 }

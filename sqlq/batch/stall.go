@@ -141,12 +141,13 @@ func (c *stallCheck) find(ctx context.Context, column, id string) (stalls []Stal
 }
 
 // idleBatches returns the oldest idle batches, and sets c.now. It omits those that evidently wait only
-// for scheduled members or for children, so that any number of these cannot hide a stalled one.
+// for scheduled members or for children, so that any number of these cannot hide a stalled one. A batch
+// of child jobs never stalls, so its members are not read.
 func (c *stallCheck) idleBatches(ctx context.Context, column, id string) (idle []*idleBatch, err error) {
 	hasActive := c.hasActiveChild()
 	suspect := fmt.Sprintf("(%s > 1 OR %s <= %s)", c.column(schema.RoleAttempt), c.due(), c.side.Clock())
-	where := fmt.Sprintf("%s AND CASE WHEN %s THEN 1 WHEN %s THEN 1 WHEN %s OR %s THEN 0 ELSE 1 END = 1",
-		in("b.state", Open, Closed, Cancelling), c.hasMany(), exists(c.pendingIf("b.id", suspect, "DESC")), exists(c.pending("b.id")), hasActive)
+	where := fmt.Sprintf("%s AND CASE WHEN %s THEN 0 WHEN %s THEN 1 WHEN %s THEN 1 WHEN %s OR %s THEN 0 ELSE 1 END = 1",
+		in("b.state", Open, Closed, Cancelling), schema.HoldsChildren, c.hasMany(), exists(c.pendingIf("b.id", suspect, "DESC")), exists(c.pending("b.id")), hasActive)
 	if column != "" {
 		where += " AND " + column + " = :id"
 	}

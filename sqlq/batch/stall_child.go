@@ -47,6 +47,6 @@ func (c *stallCheck) stalledBelow(ctx context.Context, id string) (*Stall, error
 }
 
 // hasActiveChild returns the condition that the batch b has an unfinished child.
-func (c *stallCheck) hasActiveChild() string {
-	return exists(c.batches + " AS c WHERE c.parent_id = b.id AND " + in("c.state", Open, Closed, Cancelling))
+func (s *store) hasActiveChild() string {
+	return exists(s.batches + " AS c WHERE c.parent_id = b.id AND " + in("c.state", Open, Closed, Cancelling))
 }

@@ -142,6 +142,11 @@ func (s *store) unlocked(query string) string {
 // never planned as a join, which could read a whole table.
 func exists(from string) string { return "(SELECT 1 FROM " + from + " LIMIT 1) IS NOT NULL" }
 
+// among is [schema.AmongBatches]. Without a column, the condition is a test for [store.membersWhere].
+func (s *store) among(column string, ids []string) (string, schema.Args) {
+	return schema.AmongBatches(s.db.Dialect, column, ids)
+}
+
 // guard selects the guard of the batch :id.
 func (s *store) guard() string {
 	return s.parts + " WHERE batch_id = :id AND queue = '' AND part_key = ''"

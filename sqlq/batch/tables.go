@@ -29,8 +29,11 @@ type sideTable struct {
 	create string
 }
 
-// childrenVersion is the migration that creates the table of children.
-const childrenVersion = 24
+// The migrations of the table of children.
+const (
+	childrenVersion = 24 // creates it
+	releasedVersion = 26 // adds [schema.ReleasedColumn]
+)
 
 // columnTypes returns the types of an id, a name and a text.
 func (bs *Batches) columnTypes() (id, name, text string) {

@@ -24,6 +24,8 @@ import (
 // A member of a batch keeps its count, and counts as cancelled if it was waiting.
 // The completion jobs of an unfinished batch count as [sqlq.JobWaiting], unless f.AsOf is set; see also
 // [sqlq.JobResult].OpenBatches.
+// A job's descendants are deleted with it. A child that its unfinished parent still needs is kept unless the parent is
+// deleted too, and the error names the parent. See also [sqlq.JobResult].Parents.
 // If an outbox resends a job, its record is marked and emptied.
 func (q *Queue) DeleteJobs(ctx context.Context, f sqlq.JobFilter) (sqlq.JobResult, error) {
 	return q.admin.DeleteJobs(ctx, admin.Deletion{Filter: f})

@@ -143,8 +143,12 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	if err := schema.CheckSize(m.Body, v.Headers); err != nil {
 		return v, err
 	}
-	if in.ownsHolds && v.Unique != nil && v.Unique.HoldFor > 0 {
+	switch {
+	case !in.ownsHolds || v.Unique == nil:
+	case v.Unique.HoldFor > 0:
 		l.OwnHold(&v, kept)
+	case l.Has(schema.RoleSteps) && !backend.HoldsKeyWhileWaiting(&m.Unique): // only a table with steps resumes jobs
+		l.RememberKey(&v, kept)
 	}
 	v.Payload = schema.DialectOf(l).Body(in.columns[schema.RolePayload], m.Body)
 	for _, part := range [...]struct {

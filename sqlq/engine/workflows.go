@@ -13,8 +13,11 @@ func init() { admin.Of = func(owner any) *admin.Queue { return owner.(*Queue).ad
 
 // Resume returns a dead or cancelled job to the queue, with all its attempts. The job keeps its id, its stored
 // steps and its signals. It runs its failed child jobs again, and keeps the results of the others. Like a redrive,
-// Resume removes the job's unique key and expiry. A job that was cancelled while it ran becomes due after one lease,
-// so that its two runs cannot overlap.
+// Resume removes the job's expiry. A job that was cancelled while it ran becomes due after one lease, so that its two
+// runs cannot overlap.
+//
+// The job takes its unique key again, unless that was held for a period or only while waiting. If another job has
+// the key, the error names that job and matches [settle.ErrDuplicate].
 //
 // Resume returns [sqlq.ErrNotResumable] for a job in another state, and [sqlq.ErrNotFound] for one of another queue
 // or in a dead-letter table. It returns [errors.ErrUnsupported] unless the table has the columns of [sqlq.Jobs].

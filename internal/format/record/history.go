@@ -52,6 +52,8 @@ type Ending struct {
 	Start, End            int64 // microseconds; a Start of 0 means the time of the claim
 	Outcome, Error, Stack string
 	Note                  string // why the handler snoozed
+	// Limit is the attempt limit that the worker has applied, or -1 for none. It is 0 unless the job is in a batch.
+	Limit int
 }
 
 // Encode returns the text that ends an attempt's line.
@@ -69,7 +71,21 @@ func (e *Ending) Encode() string {
 	if e.Note != "" {
 		out = appendString(append(out, `,"note":`...), e.Note, maxNote)
 	}
+	if e.Limit != 0 {
+		out = strconv.AppendInt(append(out, limitMember...), int64(e.Limit), 10)
+	}
 	return string(append(out, '}'))
+}
+
+// limitMember precedes Ending.Limit. No text of an ending can contain it, because its quotes would be escaped.
+const limitMember = `,"limit":`
+
+// LastLimit returns the latest Ending.Limit in a stored history, or 0 if there is none.
+func LastLimit(history string) int {
+	_, rest, _ := strings.CutLast(history, limitMember)
+	digits, _, _ := strings.Cut(rest, "}")
+	limit, _ := strconv.Atoi(digits)
+	return limit
 }
 
 // Attempt is sqlq.Attempt.

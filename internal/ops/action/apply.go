@@ -46,6 +46,7 @@ type Result struct {
 	ReadableReason string
 
 	OpenBatches []string // as in [sqlq.JobResult]
+	Parents     []string // as in [sqlq.JobResult]
 	Batches     []string // of the redriven dead letters, as in [deadletter.Result]; an id may be repeated
 }
 
@@ -68,6 +69,7 @@ func (r Result) plus(step Result) Result {
 	r.Readable += step.Readable
 	r.ReadableReason = cmp.Or(r.ReadableReason, step.ReadableReason)
 	r.OpenBatches = slices.Concat(r.OpenBatches, step.OpenBatches)
+	r.Parents = slices.Concat(r.Parents, step.Parents)
 	r.Batches = slices.Concat(r.Batches, step.Batches)
 	if len(r.Refusals) < maxRefusals && len(step.Refusals) > 0 {
 		r.Refusals = slices.Concat(r.Refusals, step.Refusals)
@@ -141,7 +143,7 @@ func (p *Plan) changeJobs(ctx context.Context, part part, report func(Result)) (
 }
 
 func resultOf(r sqlq.JobResult) Result {
-	return Result{Done: r.Done, Skipped: r.Skipped, Failed: r.Failed, Refusals: r.Errors, OpenBatches: r.OpenBatches}
+	return Result{Done: r.Done, Skipped: r.Skipped, Failed: r.Failed, Refusals: r.Errors, OpenBatches: r.OpenBatches, Parents: r.Parents}
 }
 
 // changeDeadRows changes dead letters of a Table. It spares one that was redriven and has failed again.

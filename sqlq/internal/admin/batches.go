@@ -53,7 +53,7 @@ func (q *Queue) spareBatches(ctx context.Context, ex driver.Execer, jobs *schema
 	}
 	if member != "" {
 		p.spare = " AND NOT " + member
-		p.children = newChildGuard(jobs, column)
+		p.jobs, p.isChild = jobs, isChild(jobs, column)
 	}
 	return p, nil
 }

@@ -115,12 +115,12 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 // :dead.
 type deadStore struct {
 	*deadLetters
-	l       *schema.Layout // the table that holds the dead letters
-	home    *schema.Layout // the queue's table
-	order   []string       // the columns that order dead letters by age
-	moves   bool           // a redrive moves the row between tables
-	body    any            // the new payload of redriven rows, or nil
-	delayed bool           // a redriven row is due after :delay
+	l       *schema.Layout         // the table that holds the dead letters
+	home    *schema.Layout         // the queue's table
+	order   []string               // the columns that order dead letters by age
+	moves   bool                   // a redrive moves the row between tables
+	body    any                    // the new payload of redriven rows, or nil
+	instead map[schema.Role]string // replaces the values that a redrive gives to some columns
 	one     deadChanges
 	set     deadChanges       // for the ids :among
 	lock    *schema.Statement // see lockSets; nil without a RetryAfter column
@@ -134,7 +134,8 @@ type deadRow struct {
 	action deadletter.Action
 	gone   bool // removed from the dead letters
 
-	hasOrigin bool // it has [schema.OriginHeader]
+	hasOrigin   bool // it has [schema.OriginHeader]
+	hasChildren bool
 }
 
 // open reads the tables. If body is not nil, a redrive writes it.
@@ -336,6 +337,11 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 		fields += ", " + l.Out(schema.RoleCause, "t")
 		scan.Dest = append(scan.Dest, &cause)
 	}
+	var hasChildren int
+	if !at.moves && l.Has(schema.RoleSteps) {
+		fields += ", " + isParent(&l)
+		scan.Dest = append(scan.Dest, &hasChildren)
+	}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, l.Ref(), schema.ListedRows(&l))
 	byID := make(map[any]*deadRow, len(ids))
 	err := at.run(ctx, text, &schema.Values{Among: schema.DialectOf(&l).List(ids)}, func(rows driver.Rows) error {
@@ -344,7 +350,10 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 		if err := rows.Scan(scan.Dest...); err != nil {
 			return err
 		}
-		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, due: scan.Due, hasOrigin: at.origin(scan) != "", letter: at.letter(scan, schema.Unmarked(cause.String), size)}
+		byID[schema.MapKey(scan.ID)] = &deadRow{
+			id: scan.ID, due: scan.Due, hasOrigin: at.origin(scan) != "", hasChildren: hasChildren == 1,
+			letter: at.letter(scan, schema.Unmarked(cause.String), size),
+		}
 		return nil
 	})
 	if err != nil {

@@ -83,6 +83,9 @@ func (at *deadStore) notFailedAgain() string {
 
 // renewed returns the value of the role's column after a redrive, or false if it is unchanged.
 func (at *deadStore) renewed(r schema.Role) (expr string, ok bool) {
+	if expr, ok := at.instead[r]; ok {
+		return expr, true
+	}
 	l := at.home
 	switch r {
 	case schema.RoleGroup:
@@ -92,9 +95,6 @@ func (at *deadStore) renewed(r schema.Role) (expr string, ok bool) {
 	case schema.RoleSnoozes:
 		return "0", true
 	case schema.RoleRetryAfter:
-		if at.delayed {
-			return schema.DialectOf(l).Later(l.Column(r), ":delay"), true
-		}
 		return schema.DialectOf(l).Now(l.Column(r)), true
 	case schema.RolePayload:
 		if at.body != nil {
@@ -158,9 +158,14 @@ func (at *deadStore) copied() (into, from []string) {
 func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadletter.Query) error {
 	var fit []*deadRow
 	for _, b := range todo {
-		if err := at.misfit(b); err != nil {
+		switch err := at.misfit(b); {
+		case err != nil:
 			query.Tell(b.letter, err)
-		} else {
+		case b.hasChildren && b.action == deadletter.ActionDelete:
+			if err := at.deleteParent(ctx, b, query); err != nil {
+				return err
+			}
+		default:
 			fit = append(fit, b)
 		}
 	}
@@ -195,7 +200,7 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 		case err != nil:
 			query.Tell(b.letter, db.Dialect.Explain(at.Name(), err))
 		case !b.gone:
-			query.Tell(b.letter, fmt.Errorf("%s: dead letter %q is in flight or already redriven: %w", at.Name(), b.letter.ID, deadletter.ErrNotFound))
+			query.Tell(b.letter, at.notFound(b))
 		default:
 			query.Tell(b.letter, nil)
 			if b.action == deadletter.ActionRedrive {
@@ -204,6 +209,41 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 		}
 	}
 	return away
+}
+
+func (at *deadStore) notFound(b *deadRow) error {
+	return fmt.Errorf("%s: dead letter %q is in flight or already redriven: %w", at.Name(), b.letter.ID, deadletter.ErrNotFound)
+}
+
+// deleteParent deletes a dead letter with its descendants. Like change, it returns an error if the database does not respond.
+func (at *deadStore) deleteParent(ctx context.Context, b *deadRow, query *deadletter.Query) error {
+	db := at.q.db
+	defer database.ClearCounts(ctx, db)
+	tree := treeDeletion{ids: []any{b.id}, condition: at.l.Mine("") + at.notFailedAgain(), args: schema.Args{"group": at.l.GroupValue, "until": b.due}}
+	var deleted int64
+	var obstacle error
+	err := database.Paced(ctx, db, func() error {
+		return ctxtime.Finish(ctx, func(ctx context.Context) (err error) {
+			deleted, obstacle, err = at.q.deleteTrees(ctx, tree)
+			return err
+		})
+	})
+	switch {
+	case driver.IsUnsure(err):
+		query.Tell(b.letter, backend.UnconfirmedRemoval(false, err))
+		return err
+	case err != nil && !db.Answered(err):
+		return err
+	case err != nil:
+		query.Tell(b.letter, db.Dialect.Explain(at.Name(), err))
+	case obstacle != nil:
+		query.Tell(b.letter, fmt.Errorf("%s: cannot delete dead letter %q: %w; repeat the deletion later", at.Name(), b.letter.ID, obstacle))
+	case deleted == 0:
+		query.Tell(b.letter, at.notFound(b))
+	default:
+		query.Tell(b.letter, nil)
+	}
+	return nil
 }
 
 // prepareForOrigins makes a redrive remove [schema.OriginHeader], once a dead letter has it. A consumer that

@@ -49,6 +49,11 @@ type erasure struct {
 	// parents has the parents of the batches whose completion jobs were deleted.
 	parents map[string]bool
 
+	// See erase_children.go.
+	needed       []any          // the children whose parents may yet be deleted
+	isConcluding bool           // those children get their last try
+	parentJobs   map[string]any // the ids of the parents of deleted children, by their text
+
 	rejected int // how many rows the database has refused to delete
 }
 
@@ -58,10 +63,12 @@ type erasedRow struct {
 	inBatch         bool
 	hasChildren     bool
 	tableHasSignals bool
+	parentJob       any // nil unless it is a child
 
 	// See erase_dependents.go.
-	dependents []any
-	obstacle   error // why the row or one of them cannot be deleted now
+	dependents             []any
+	hasUnfinishedDependent bool
+	obstacle               error // why the row or one of them cannot be deleted now
 }
 
 // eraseByID applies [sqlq.JobDelete].
@@ -86,7 +93,9 @@ func (q *Queue) eraseByID(ctx context.Context, ids []string, c sqlq.JobChange) (
 			e.record(id, err)
 		}
 	}
-	err = e.eraseAll(ctx, keys)
+	if err = e.eraseAll(ctx, keys); err == nil {
+		err = e.concludeChildren(ctx)
+	}
 	return e.result, err
 }
 
@@ -187,6 +196,10 @@ func (e *erasure) erase(ctx context.Context, ids []any) (locked []any, err error
 		switch {
 		case errors.Is(outcome, errLocked):
 			locked = append(locked, ids[i])
+		case errors.As(outcome, new(neededError)) && !e.isConcluding:
+			e.needed = append(e.needed, ids[i])
+		case errors.Is(outcome, sqlq.ErrNotFound) && e.isConcluding: // it was deleted with its parent
+			e.result.Done++
 		case e.byFilter && isSkip(outcome) && !errors.Is(outcome, sqlq.ErrInFlight):
 			e.result.Total--
 		default:
@@ -215,7 +228,7 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 	if err := e.lockDependents(ctx, tx, rows); err != nil {
 		return nil, err
 	}
-	if err := e.keepNeededChildren(ctx, tx, rows); err != nil {
+	if err := e.findParents(ctx, tx, rows); err != nil {
 		return nil, err
 	}
 	var doomed, members []any
@@ -246,6 +259,7 @@ func (e *erasure) eraseIn(ctx context.Context, tx driver.Execer, ids []any) (out
 		default:
 			doomed = append(doomed, row.ID)
 			e.noteParent(parentOf(row))
+			e.noteParentJob(row)
 		}
 	}
 	if err := e.keepCounts(ctx, tx, members); err != nil {
@@ -315,13 +329,13 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 		fields = append(fields, "CASE WHEN "+column+" IS NOT NULL THEN 1 END")
 		dest = append(dest, &batch)
 	}
-	var isParent, hasSignals sql.NullInt64
+	var hasChildren, hasSignals sql.NullInt64
 	if e.mayHaveDependents() {
 		anySignal := func(rows string) string { return "(SELECT 1 FROM " + rows + " LIMIT 1) IS NOT NULL" }
 		unfinished, completed := e.signalRows()
 		fields = append(fields, "CASE WHEN "+schema.HasChildren("t."+l.Q(schema.RoleSteps))+" THEN 1 END",
 			"CASE WHEN "+anySignal(unfinished)+" OR "+anySignal(completed)+" THEN 1 END")
-		dest = append(dest, &isParent, &hasSignals)
+		dest = append(dest, &hasChildren, &hasSignals)
 	}
 	inGroups, args := e.inGroups()
 	args["among"] = db.Dialect.List(ids)
@@ -333,7 +347,7 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 	err := e.runOn(ctx, tx, driver.Step{ByID: true}, text, args, func(rows driver.Rows) error {
 		row = erasedRow{}
 		err := rows.Scan(dest...)
-		all[schema.IDText(row.ID)] = &erasedRow{candidate: row.candidate, inBatch: batch.Valid, hasChildren: isParent.Valid, tableHasSignals: hasSignals.Valid}
+		all[schema.IDText(row.ID)] = &erasedRow{candidate: row.candidate, inBatch: batch.Valid, hasChildren: hasChildren.Valid, tableHasSignals: hasSignals.Valid}
 		return err
 	})
 	return all, err

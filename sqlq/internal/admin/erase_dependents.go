@@ -72,6 +72,7 @@ func (e *erasure) lockDependents(ctx context.Context, tx driver.Execer, rows era
 					d.root.obstacle = errDependentRuns
 				default:
 					d.root.dependents = append(d.root.dependents, d.id)
+					d.root.hasUnfinishedDependent = d.root.hasUnfinishedDependent || sqlq.State(row.state) != sqlq.StateCompleted
 					parents[schema.IDText(d.id)] = row.hasChildren
 					level = append(level, d)
 				}

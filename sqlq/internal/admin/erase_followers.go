@@ -57,7 +57,9 @@ func (s *selection) eraseFollowers(ctx context.Context, sum sqlq.JobResult, roun
 		table.result = sum
 		if round < rounds {
 			table.result.Total += len(table.ids)
-			err = table.eraseAll(ctx, table.ids)
+			if err = table.eraseAll(ctx, table.ids); err == nil {
+				err = table.concludeChildren(ctx)
+			}
 		} else {
 			err = table.leaveFollowers(ctx)
 		}

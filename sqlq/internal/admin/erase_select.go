@@ -307,13 +307,24 @@ func (s *selection) erase(ctx context.Context, progress func(sqlq.JobResult)) (s
 		}
 		hasMoved = hasMoved || sum.Total < total && !part.dead
 	}
-	return sum, nil
+	for _, part := range s.parts {
+		part.result = sum
+		err = part.concludeChildren(ctx)
+		if sum = part.result; err != nil {
+			break
+		}
+	}
+	return sum, err
 }
 
 // remains returns the error for matching jobs that were not deleted, or nil.
 func (q *Queue) remains(r sqlq.JobResult) (err error) {
 	if i := slices.IndexFunc(r.Errors, func(e sqlq.JobError) bool { return !e.Skipped }); i >= 0 {
-		return fmt.Errorf("%s: %d of %d jobs could not be deleted; job %s: %w", q.name, r.Failed, r.Total, r.Errors[i].ID, r.Errors[i].Err)
+		err = fmt.Errorf("%s: %d of %d jobs could not be deleted; job %s: %w", q.name, r.Failed, r.Total, r.Errors[i].ID, r.Errors[i].Err)
+		if r.Skipped > 0 && errors.As(err, new(neededError)) { // the parent may be among the running jobs
+			err = fmt.Errorf("%w; %d further jobs are running: %w", err, r.Skipped, sqlq.ErrInFlight)
+		}
+		return err
 	}
 	if len(r.Errors) > 0 && errors.Is(r.Errors[0].Err, errFollower) {
 		return fmt.Errorf("%s: matching jobs are still being enqueued, and %d were not deleted; stop what enqueues them or set JobFilter.AsOf, and repeat the call: %w", q.name, r.Skipped, sqlq.ErrInFlight)

@@ -112,6 +112,9 @@ func (b *bulkChange) changePart(ctx context.Context, ex driver.Execer, rows []*c
 	if b.set.cancel == nil {
 		return w.dropEach(ctx)
 	}
+	if err := b.passCancelOn(ctx, ex, ids...); err != nil {
+		return 0, err
+	}
 	return w.cancelAll(ctx)
 }
 

@@ -212,6 +212,9 @@ func (q *Queue) cancelRow(id string) *alteration {
 			if err != nil {
 				return 0, err
 			}
+			if err := m.passCancelOn(ctx, ex, vs.ID); err != nil {
+				return 0, err
+			}
 			n, err := m.end(ctx, ex, vs)
 			if err != nil || n == 0 {
 				return n, err

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle/internal/util/logs"
+	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -24,6 +25,8 @@ type Queue struct {
 	tx, searches driver.Execer // see [Queue.forChange]; otherwise nil
 
 	signalCommits database.GroupCommit[struct{}, *signalDelivery]
+
+	cancelCallsCheck outage.Check
 
 	loading     database.SharedLoad         // of cached
 	cached      atomic.Pointer[messages]    // nil until first use

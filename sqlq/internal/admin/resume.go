@@ -3,11 +3,13 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/sqlq"
@@ -25,6 +27,12 @@ type Ended struct {
 	// Interrupted is when the job was cancelled during a run, if it was. Its handler may not have noticed that yet, so
 	// the job becomes due no earlier than one lease later.
 	Interrupted time.Time
+	// KeepsDue makes the job due when it was before its cancellation.
+	KeepsDue bool
+	// HasUsedAnAttempt makes the job continue with its second attempt, so a worker that allows one does not start it.
+	HasUsedAnAttempt bool
+
+	uniqueKey string // that Resume takes again, or empty
 }
 
 // HomeQueue returns the queue of a row in the given group. That of a dead letter is the one that it came from.
@@ -57,7 +65,10 @@ func (q *Queue) Resume(ctx context.Context, id string) error {
 		if err != nil {
 			return err
 		}
-		return q.Revive(noting, tx, []Ended{job})
+		if err := q.Revive(noting, tx, []Ended{job}); err != nil {
+			return err
+		}
+		return j.retakeKey(ctx, tx, job)
 	})
 	if err != nil {
 		return j.failed("resuming job "+id, err)
@@ -84,6 +95,7 @@ func (j *jobs) lockEnded(ctx context.Context, tx driver.Execer, id string) (job 
 		var headers []byte
 		err := rows.Scan(&state, &group, (*string)(&final), &headers, &history)
 		job.Queue = HomeQueue(group, final, headers)
+		job.uniqueKey = string(schema.HeaderValue(headers, schema.UniqueHeader))
 		if final == sqlq.FinalCancelled {
 			job.Interrupted = Interrupted(history)
 		}
@@ -106,30 +118,64 @@ func (j *jobs) lockEnded(ctx context.Context, tx driver.Execer, id string) (job 
 	return job, fmt.Errorf("%w: it is waiting", sqlq.ErrNotResumable)
 }
 
-// Revive makes jobs of any queues of the table run again from their first attempt. It leaves out a job that has
-// succeeded or been revived since the caller read it. ctx comes from [database.Database.Noting].
+// retakeKey gives a revived job its unique key, or returns an error that names the key's holder.
+func (j *jobs) retakeKey(ctx context.Context, tx driver.Execer, job Ended) error {
+	l := j.l
+	if job.uniqueKey == "" || !l.Has(schema.RoleUnique) {
+		return nil
+	}
+	ctx = database.StatementContext(ctx, j.q.db)
+	if err := l.FreeExpiredKeys(ctx, tx, schema.StoredKey{Group: job.Queue, Key: job.uniqueKey}); err != nil {
+		return err
+	}
+	// The unique index decides, because a publisher may take the key at any time.
+	args := schema.Args{"id": job.ID, "unique": job.uniqueKey}
+	take := fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s = %s", l.Ref(), l.Q(schema.RoleUnique), l.In(schema.RoleUnique, ":unique"), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
+	rejected := database.WithinStages(ctx, j.q.db, tx, func(tx driver.Execer) error {
+		return j.writeRows(ctx, tx, []rowWrite{{text: take, args: args}})
+	})
+	if rejected == nil || errors.Is(rejected, database.ErrTxAborted) {
+		return rejected
+	}
+	var holder any
+	find := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(schema.RoleID, "t"), l.Ref(), l.HasKey(":group"))
+	if err := j.runOn(ctx, tx, driver.Step{}, find, args, func(rows driver.Rows) error { return rows.Scan(&holder) }); err != nil || holder == nil {
+		return errors.Join(rejected, err)
+	}
+	return settle.Permanent(fmt.Errorf("%w: job %s holds its unique key; cancel that job or let it end", settle.ErrDuplicate, schema.IDText(holder)))
+}
+
+// Revive makes jobs of any queues of the table run again. It leaves out a job that is no longer dead or cancelled.
+// ctx comes from [database.Database.Noting].
 func (q *Queue) Revive(ctx context.Context, tx driver.Execer, ended []Ended) error {
 	j, err := q.jobsOn(ctx, tx)
 	if err != nil {
 		return err
 	}
 	type effect struct {
-		queue string
-		delay time.Duration
+		queue                      string
+		delay                      time.Duration
+		keepsDue, hasUsedAnAttempt bool
 	}
 	sets := map[effect][]any{}
 	now, lease := time.Now(), schema.LeaseOf(&q.table)
 	for _, job := range ended {
 		passed := max(0, now.Sub(job.Interrupted)).Truncate(time.Second) // so that jobs share a statement
-		e := effect{queue: job.Queue, delay: max(0, lease-passed)}
+		e := effect{queue: job.Queue, delay: max(0, lease-passed), keepsDue: job.KeepsDue, hasUsedAnAttempt: job.HasUsedAnAttempt}
 		sets[e] = append(sets[e], job.ID)
 	}
 	l := j.l
-	redrive := &deadStore{l: l, home: l, delayed: true}
-	failed := fmt.Sprintf("%s <> '%s'%s", l.Q(schema.RoleFinalState), sqlq.FinalSucceeded, redrive.unheld(""))
-	update := writeByID(l, redrive.fresh(), allOf(l.Among(""), unindexed(failed)))
 	var writes []rowWrite
 	for e, ids := range sets {
+		redrive := &deadStore{l: l, home: l, instead: map[schema.Role]string{schema.RoleRetryAfter: q.db.Dialect.Later(l.Column(schema.RoleRetryAfter), ":delay")}}
+		if e.keepsDue {
+			redrive.instead[schema.RoleRetryAfter] = schema.RestoredDue(l)
+		}
+		if e.hasUsedAnAttempt {
+			redrive.instead[schema.RoleAttempt] = "2"
+		}
+		failed := fmt.Sprintf("%s IN ('%s', '%s')%s", l.Q(schema.RoleFinalState), sqlq.FinalDead, sqlq.FinalCancelled, redrive.unheld(""))
+		update := writeByID(l, redrive.fresh(), allOf(l.Among(""), unindexed(failed)))
 		for part := range slices.Chunk(ids, schema.RowsPerStatement(q.db.Dialect, eraseStep)) {
 			args := schema.Args{"among": q.db.Dialect.List(part), "dead": e.queue, "delay": schema.Micros(e.delay)}
 			writes = append(writes, rowWrite{text: update, args: args})

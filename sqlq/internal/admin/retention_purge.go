@@ -34,18 +34,20 @@ var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy o
 
 // purge is one round over the rows of one kind.
 type purge struct {
-	db       *database.Database
-	l        *schema.Layout
-	kind     string         // for logs and errors
-	age      time.Duration  // of the youngest row to delete
-	time     schema.Role    // the column that the age is counted from
-	index    string         // the suffix of the index on that column
-	from     string         // the table as t
-	where    string         // the condition that a row t is to be deleted
-	spare    string         // a further condition for finding rows, which starts with AND; see [Queue.spareBatches]
-	children childGuard     // zero if the table has no batches, and once spare includes it
-	own      string         // the group of the queue whose dead letters these are
-	start    *purgePosition // run advances it
+	q       *Queue
+	db      *database.Database
+	l, jobs *schema.Layout // the table to purge, and the job table
+	kind    string         // for logs and errors
+	age     time.Duration  // of the youngest row to delete
+	time    schema.Role    // the column that the age is counted from
+	index   string         // the suffix of the index on that column
+	from    string         // the table as t
+	where   string         // the condition that a row t is to be deleted
+	spare   string         // a further condition for finding rows, which starts with AND; see [Queue.spareBatches]
+	isChild string         // see [isChild]; empty if the table has no batches, and once spare covers children
+	parents map[any]bool   // the rows of the last search that have children, by [schema.MapKey]
+	own     string         // the group of the queue whose dead letters these are
+	start   *purgePosition // run advances it
 
 	background bool          // run by the service, so it yields to other calls
 	skipped    int64         // deletions that left their row behind without an error
@@ -102,7 +104,7 @@ func (q *Queue) processedPurge(ctx context.Context, db driver.DB, age time.Durat
 		return nil, err
 	}
 	start.ranges = []indexRange{{}}
-	p := &purge{db: q.db, l: l, kind: "processed rows", age: age, time: schema.RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", start: start}
+	p := &purge{q: q, db: q.db, l: l, kind: "processed rows", age: age, time: schema.RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", start: start}
 	p.where = p.old()
 	if l.Has(schema.RoleGroup) {
 		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
@@ -123,7 +125,7 @@ func (q *Queue) deadPurge(ctx context.Context, db driver.DB, name string, age ti
 	if l.Index, err = q.db.Dialect.Index(ctx, db, l); err != nil {
 		return nil, at.failed("reading the table's indexes", err)
 	}
-	p := &purge{db: q.db, l: l, kind: "dead letters", age: age, time: schema.RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), start: start}
+	p := &purge{q: q, db: q.db, l: l, kind: "dead letters", age: age, time: schema.RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), start: start}
 	// A time that is not after the epoch is a column's default, so the age is unknown.
 	p.where = fmt.Sprintf("%s AND %s AND %s > 0%s", l.Mine("t"), p.old(), l.Out(schema.RoleRetryAfter, "t"), at.unheld("t."))
 	p.own = q.table.GroupValue
@@ -302,7 +304,11 @@ func (p *purge) search(fields string, r indexRange, from any) string {
 func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []any, last any, err error) {
 	d := p.db.Dialect
 	fields := p.l.Out(schema.RoleID, "t") + ", " + d.Out(schema.RoleLockedUntil, p.l.Column(p.time), "t."+p.l.Q(p.time))
-	fields += ", " + cmp.Or(p.children.isChild, "0")
+	hasChildren := "0"
+	if p.jobs != nil && p.jobs.Name == p.l.Name { // a job with children never moves to a dead-letter table
+		hasChildren = isParent(p.l)
+	}
+	fields += ", " + cmp.Or(p.isChild, "0") + ", " + hasChildren
 	text := p.search(fields, r, at.time)
 	if at.byID {
 		text += ", t." + p.l.Q(schema.RoleID)
@@ -313,21 +319,26 @@ func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []a
 	}
 	call, end := p.begin(ctx)
 	children := 0
+	p.parents = make(map[any]bool)
 	st := driver.Step{SQL: query, Args: args, Rows: func(rows driver.Rows) (err error) {
 		for err == nil && rows.Next() {
 			var id any
-			var isChild int
-			err = rows.Scan(&id, &last, &isChild)
+			var child, parent int
+			err = rows.Scan(&id, &last, &child, &parent)
 			ids = append(ids, id)
-			children += isChild
+			children += child
+			if parent == 1 {
+				p.parents[schema.MapKey(id)] = true
+			}
 		}
 		return err
 	}}
 	err = driver.Sequence(database.StatementContext(call, p.db), p.db.DB, []driver.Step{st})
+	if err == nil && children > 0 {
+		err = p.spareChildren(call, p.db.DB)
+	}
 	end()
 	if err == nil && children > 0 {
-		p.spare += p.children.spare
-		p.children = childGuard{}
 		return p.find(ctx, r, at)
 	}
 	return ids[min(at.skip, len(ids)):], last, err
@@ -342,8 +353,11 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 	op := database.Operation{DB: p.db, Name: "purge", Table: p.l.Name, Logger: logs.Of(ctx)}
 	deleteRange := p.start.size.Split(func(from, to int) error {
 		return p.pace.Step(ctx, func() error {
-			n, err := p.delete(ctx, ids[from:to])
+			isParent := func(id any) bool { return p.parents[schema.MapKey(id)] }
+			n, err := p.delete(ctx, slices.DeleteFunc(slices.Clone(ids[from:to]), isParent))
 			if err == nil {
+				deleted += n
+				n, err = p.deleteParents(ctx, slices.DeleteFunc(slices.Clone(ids[from:to]), func(id any) bool { return !isParent(id) }))
 				deleted += n
 			}
 			return err
@@ -367,8 +381,25 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 	return deleted, err
 }
 
+// deleteParents is like delete for jobs that have children. It deletes their descendants too, and keeps a job while one
+// of those is unfinished or dead.
+func (p *purge) deleteParents(ctx context.Context, ids []any) (int64, error) {
+	if len(ids) == 0 {
+		return 0, nil
+	}
+	ctx, end := p.begin(ctx)
+	defer end()
+	return p.start.size.Measure(func() (int64, error) {
+		n, _, err := p.q.deleteTrees(ctx, treeDeletion{ids: ids, condition: p.where, args: p.args(schema.Args{}), keepsUnfinished: true})
+		return n, err
+	})
+}
+
 // delete deletes the rows that still qualify, in one transaction.
 func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
+	if len(ids) == 0 {
+		return 0, nil
+	}
 	l := p.l
 	condition := "(" + p.where + ") IS TRUE" // which no index serves, so the rows are found by id
 	rows := fmt.Sprintf("FROM %s AS t WHERE %s AND %s", l.Ref(), l.Among("t"), condition)

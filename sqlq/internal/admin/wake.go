@@ -28,6 +28,7 @@ type waiter struct {
 	isDelayed    bool // it is unfinished, and not due
 	waitsInPlace bool // it heads its key in a FIFO queue, so its lease hides it
 	hasEnded     bool // it never runs again
+	isCancelled  bool // set even if a worker may still hold it
 	next         steplog.Run
 	log          steplog.Log
 	err          error // why the job cannot be changed; the other fields are then invalid
@@ -73,6 +74,7 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 			return err
 		}
 		found[schema.IDText(w.id)] = w
+		w.isCancelled = state == sqlq.StateCompleted && final.String == string(sqlq.FinalCancelled)
 		if isHeld == 1 {
 			w.err = sqlq.ErrInFlight
 			return nil
@@ -152,6 +154,8 @@ func (q *Queue) WakeParent(ctx context.Context, tx driver.Execer, id, batch stri
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound), settle.IsPermanent(err): // a job with unreadable steps reports that itself
 		return nil
+	case w.isCancelled: // a resume makes it due
+		return nil
 	case err != nil:
 		return err
 	}
@@ -159,15 +163,16 @@ func (q *Queue) WakeParent(ctx context.Context, tx driver.Execer, id, batch stri
 	return j.save(ctx, tx, all)
 }
 
-// LockIfEnded locks a job of any queue, and reports whether it has completed or is gone.
-func (q *Queue) LockIfEnded(ctx context.Context, tx driver.Execer, id string) (hasEnded bool, err error) {
+// LockParent locks a job of any queue. hasCompleted is also true if the job is gone.
+func (q *Queue) LockParent(ctx context.Context, tx driver.Execer, id string) (hasCompleted, isDead bool, err error) {
 	j, err := q.jobsOn(ctx, tx)
 	if err != nil {
-		return false, err
+		return false, false, err
 	}
 	state := sqlq.StateCompleted
-	err = j.readByID(ctx, tx, j.l.ParseIDs([]string{id}), []string{stateExpression(j.l, false)}, waitForLock, func(rows driver.Rows) error {
-		return rows.Scan(&state)
-	})
-	return err == nil && state == sqlq.StateCompleted, err
+	var final sql.NullString
+	fields := []string{stateExpression(j.l, false), "t." + j.l.Q(schema.RoleFinalState)}
+	err = j.readByID(ctx, tx, j.l.ParseIDs([]string{id}), fields, waitForLock, func(rows driver.Rows) error { return rows.Scan(&state, &final) })
+	hasCompleted = state == sqlq.StateCompleted
+	return hasCompleted, !hasCompleted && final.String == string(sqlq.FinalDead), err
 }

@@ -288,6 +288,7 @@ func (s *consumer) wake(jobs []job) {
 			}
 			continue
 		}
+		s.announceBatch(&jobs[i])
 		switch v := jobs[i].s.Verdict; v.Action {
 		case settle.ActionAck, settle.ActionEvent:
 			if h := jobs[i].row.handler; h != nil {
@@ -314,6 +315,16 @@ func (s *consumer) wake(jobs []job) {
 		key := s.queue.Key
 		key.Group = s.fixed.Dead
 		database.WakeQueue(s.shared.Shared, key, 0)
+	}
+}
+
+// announceBatch names the batch of a row to the batch service, if a committed settlement has ended the row.
+func (s *consumer) announceBatch(j *job) {
+	switch j.s.Verdict.Action {
+	case settle.ActionAck, settle.ActionEvent, settle.ActionDrop, settle.ActionDeadLetter:
+		if j.row.batch != "" {
+			database.AnnounceBatch(s.queue.DB, s.layout.Name, database.BatchNotice{ID: j.row.batch})
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -183,6 +184,11 @@ func (c *recorder) values(e schema.Event, v settle.Verdict) *schema.RecordValues
 		end.Error = v.Cause.Error()
 		if p, ok := errors.AsType[*settle.PanicError](v.Cause); ok {
 			end.Stack = string(p.Stack)
+		}
+	}
+	if c.row.batch != "" && e != schema.EventAck { // a parent in another service cannot know this limit
+		if limit, known := c.row.attemptLimit(); known {
+			end.Limit = cmp.Or(limit, -1)
 		}
 	}
 	withheld := withholds(e, v.Cause)

@@ -128,6 +128,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 		r.ReplyTo = schema.TakeHeader(h, settle.HeaderReplyTo)
 		delete(h, schema.OriginHeader)
 		delete(h, schema.HoldHeader)
+		delete(h, schema.UniqueHeader)
 		if len(h) > 0 {
 			r.Headers = h
 		}

@@ -15,6 +15,22 @@ func BatchTables(jobs string) (batches, parts string) {
 	return jobs + "_batches", jobs + "_batch_parts"
 }
 
+// AmongBatches returns the condition that a column has one of the ids of batches, and its parameter :among.
+func AmongBatches(d Dialect, column string, ids []string) (string, Args) {
+	values := make([]any, len(ids))
+	for i, id := range ids {
+		values[i] = id
+	}
+	args := Args{"among": d.List(values)}
+	switch d.Name() {
+	case "postgres":
+		return column + " = ANY(CAST(:among AS text[]))", args
+	case "mysql":
+		return column + " IN :among", args
+	}
+	return column + " IN (SELECT value FROM json_each(:among))", args
+}
+
 // BatchTx is a transaction whose published messages become members of a batch. It lives for one
 // call of PublishIn or EnqueueIn.
 type BatchTx struct {

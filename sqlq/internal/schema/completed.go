@@ -129,6 +129,21 @@ func DueBeforeCompletion(due time.Time) time.Time {
 	return due
 }
 
+// Completing returns the assignments that complete a row without a settlement.
+func Completing(l *Layout) []string {
+	return append(l.hide(), l.Q(RoleProcessedAt)+" = "+l.d.Now(l.Column(RoleProcessedAt)))
+}
+
+// RestoredDue returns an expression for the due time that a completed row had before it was hidden.
+func RestoredDue(l *Layout) string {
+	due := l.Q(RoleRetryAfter)
+	if !l.shifts(RoleRetryAfter) {
+		return due
+	}
+	hidden := l.d.AddHours(l.d.Now(l.Column(RoleRetryAfter)), hiddenHours/2)
+	return fmt.Sprintf("CASE WHEN %s > %s THEN %s ELSE %[1]s END", due, hidden, l.d.AddHours(due, -hiddenHours))
+}
+
 // unnamedColumn is a standard table's processed_at column that the Table does not name. Statements
 // skip the rows that it marks, but an ack still deletes its row.
 type unnamedColumn struct {

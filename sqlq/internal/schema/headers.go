@@ -124,6 +124,7 @@ func Unpack(m *settle.Message) {
 	}
 	delete(m.Headers, OriginHeader)
 	delete(m.Headers, HoldHeader)
+	delete(m.Headers, UniqueHeader)
 	if len(m.Headers) == 0 {
 		m.Headers = nil
 	}

@@ -46,12 +46,8 @@ func (i *Insertion) OwnerValue() string { return i.Values[slices.Index(i.Columns
 // the link, it keeps the message's headers, and gives the hold none.
 func (l *Layout) OwnHold(v *Values, m settle.Message) {
 	token := NewID()
-	if m.Headers = m.Headers.Clone(); m.Headers == nil {
-		m.Headers = make(settle.Headers, 1)
-	}
-	m.Headers[HoldHeader] = token + " " + url.PathEscape(v.Unique.Group) + " " + v.Unique.Key
-	linked, err := EncodeHeaders(&m)
-	if err != nil || CheckSize(m.Body, linked) != nil || l.Misfit(RoleHeaders, linked) != nil {
+	linked, fits := l.headersWith(m, HoldHeader, token+" "+url.PathEscape(v.Unique.Group)+" "+v.Unique.Key)
+	if !fits {
 		v.Unique.Headers = "{}"
 		return
 	}
