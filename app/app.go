@@ -48,6 +48,7 @@ type App[Q Queue] struct {
 	prefix  string
 	keep    ages
 	batches *batchService
+	format  *readableFormat
 
 	explicitKeep  ages     // keep without its default
 	invalidPrefix error    // returned by Migrate and Run
@@ -62,7 +63,7 @@ type App[Q Queue] struct {
 // New returns an app that keeps its jobs in db. It does no I/O: call [App.Migrate] to create the tables.
 // It panics if db is nil or Config.UI is invalid.
 func New[Q Queue](db DB[Q], c Config) *App[Q] {
-	a := &App[Q]{db: db, table: jobTable(c), prefix: c.TablePrefix, queues: make(map[string]*consumed)}
+	a := &App[Q]{db: db, table: jobTable(c), prefix: c.TablePrefix, queues: make(map[string]*consumed), format: newReadableFormat()}
 	a.explicitKeep = ages{c.KeepCompleted, c.KeepDead}
 	a.keep = a.explicitKeep
 	if a.table.ProcessedAt != "" { // other tables delete a job when it completes

@@ -89,6 +89,14 @@ const (
 	WorkerStopped WorkerState = "stopped" // Run has returned
 )
 
+// stateAt returns the state of a worker whose last report is w.
+func (w *Worker) stateAt(now time.Time) WorkerState {
+	if w.State == WorkerLive && now.Sub(w.Seen).Abs() > lostAfter { // the clock may have been set back
+		return WorkerLost
+	}
+	return w.State
+}
+
 // WorkerQueue is one subscription of a [Worker].
 type WorkerQueue struct {
 	Name    string `json:"queue"`
@@ -162,9 +170,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 	for _, r := range snap.rows {
 		var w storedReport
 		if json.Unmarshal([]byte(r.state), &w) == nil {
-			if w.State == WorkerLive && f.Now.Sub(w.Seen).Abs() > lostAfter { // the clock may have been set back
-				w.State = WorkerLost
-			}
+			w.State = w.stateAt(f.Now)
 			w.Attention = append(w.Attention, w.Notes...)
 			stored = append(stored, w)
 			queueServices[w.ID] = w.QueueServices

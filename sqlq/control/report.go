@@ -10,9 +10,11 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/util/outage"
@@ -37,7 +39,8 @@ const (
 type reports struct {
 	disabled bool
 	version  string
-	runtimes sync.Map // a watchedRuntime for each *settle.Runtime
+	runtimes sync.Map    // a watchedRuntime for each *settle.Runtime
+	failing  atomic.Bool // the last report was not written
 
 	mu      sync.Mutex   // guards the fields below
 	gates   []*queueGate // closed ones stay until their counts are taken
@@ -146,6 +149,9 @@ type reporter struct {
 
 // storedReport is the document of a row under workersParent.
 type storedReport struct {
+	// StepsFormat is the newest format of the Steps column that the process reads. A report without it means 1. It
+	// is the first member, where [OldestStepsFormat] looks for it in SQL.
+	StepsFormat int `json:"steps_format,omitempty"`
 	Worker
 	// Notes has the symptoms of SeverityInfo. In Worker.Attention, they would fail the `status -check` of
 	// a release that knows no severities.
@@ -160,7 +166,7 @@ type storedReport struct {
 }
 
 func (r *reporter) document(open []*queueGate) storedReport {
-	stored := storedReport{Worker: r.worker, Interrupted: r.interrupted, LongRuns: longRuns(open), QueueServices: r.queueServices}
+	stored := storedReport{StepsFormat: steplog.Newest, Worker: r.worker, Interrupted: r.interrupted, LongRuns: longRuns(open), QueueServices: r.queueServices}
 	stored.Attention = nil
 	for _, a := range r.worker.Attention {
 		if a.Severity == settle.SeverityInfo {
@@ -202,6 +208,7 @@ func (r *reporter) run(ctx, writes context.Context) {
 	for r.sample(ctx); ctx.Err() == nil; r.sample(ctx) {
 		err := r.write(r.reports.withValues(writes))
 		r.noteResult(err)
+		r.reports.failing.Store(err != nil)
 		if err == nil {
 			failing.Ends()
 		} else if failing.Begins() {
