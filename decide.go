@@ -30,6 +30,9 @@ type decision struct {
 func (w *worker) decide(d *Delivery, o Outcome) decision {
 	s := d.state.sess
 	if !o.isTerminal() {
+		if record.Progressed(d.Native) { // its earlier retries were no hot loop
+			w.sub.history.forget(d)
+		}
 		why := d.state.handlerCtx.endCause()
 		if errors.Is(why, ErrCancelled) { // a cancellation is not a failure
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
@@ -67,7 +70,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
 		limit = d.Attempt
 	}
-	made := w.sub.paced(d, decide(o.withBackoff(d), d.Attempt, age, limit, s.traits), age, s.traits)
+	made := w.sub.paced(d, decide(o.withBackoff(d), d.countedAttempt(), age, limit, s.traits), age, s.traits)
 	if openFor > 0 {
 		made = made.afterBreakerPause(openFor, age, s.traits)
 	}
@@ -160,6 +163,15 @@ func (d decision) withDelay(wait, age time.Duration, t Traits) decision {
 	return d
 }
 
+// countedAttempt returns the attempt that decides the limit and the backoff of a failure. Attempts count from
+// a job's last progress, so a run that has stored progress is attempt 1.
+func (d *Delivery) countedAttempt() int {
+	if d.Attempt > 1 && record.Progressed(d.Native) {
+		return 1
+	}
+	return d.Attempt
+}
+
 // overLimit reports whether a delivery arrived with an attempt above the limit. It is then
 // dead-lettered without reaching the handler.
 func overLimit(attempt, limit int) bool { return limit > 0 && attempt > limit }
@@ -187,9 +199,9 @@ func (o Outcome) withBackoff(d *Delivery) Outcome {
 		return o
 	}
 	if p := d.state.policy.Load(); p != nil && p.Backoff != nil {
-		o.delay = p.Backoff(d.Attempt)
+		o.delay = p.Backoff(d.countedAttempt())
 	} else {
-		o.delay = d.Backoff().Delay(d.Attempt)
+		o.delay = d.Backoff().Delay(d.countedAttempt())
 	}
 	return o
 }
@@ -237,7 +249,7 @@ func (sub *Subscription) paced(d *Delivery, made decision, age time.Duration, t 
 			r.retries = 0
 		}
 		r.retries++
-		r.attempt = d.Attempt
+		r.attempt = d.countedAttempt()
 	}).retries)
 	if wait == 0 {
 		return made

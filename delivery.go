@@ -18,9 +18,11 @@ type Delivery struct {
 	Key     string  // the ordering or routing key; may be empty
 	Body    []byte  // the payload
 	Headers Headers // nil when there are none
-	// Attempt is the attempt number, starting at 1. It is 0 if the backend cannot count attempts.
+	// Attempt is the attempt number, starting at 1. It is 0 if the backend cannot count attempts. A job
+	// with steps counts from its last progress, so its next run can have a lower number.
 	Attempt int
-	// Final reports whether this is the last attempt, so that a failure dead-letters the message.
+	// Final reports whether this is the last attempt, so that a failure dead-letters the message. A job with
+	// steps is retried anyway if this run makes progress first, unless its attempt limit is 1.
 	Final bool
 	// Published is when the message was published or inserted, by the backend's clock. It is zero
 	// if the backend does not report it.

@@ -59,7 +59,8 @@ func FromError(handle func(ctx context.Context, d *Delivery) error, backoff Back
 		return nil
 	}
 	return func(ctx context.Context, d *Delivery) Outcome {
-		o := backoff.Outcome(d.Attempt, handle(ctx, d))
+		err := handle(ctx, d)
+		o := backoff.Outcome(d.countedAttempt(), err)
 		if o.kind == outcomeRetryAfter && backoff == zeroBackoff && d.Backoff() != zeroBackoff {
 			return Retry(o.Cause()) // unlike RetryAfter, it keeps the message's position in a FIFO queue
 		}

@@ -98,7 +98,7 @@ func (d *Delivery) Backoff() Backoff {
 // RetryDelay returns how long the message waits if this attempt fails: the backoff of its job type, or else
 // Options.Backoff. It is 0 for the last attempt. A source uses it when an ack fails with the handler's transaction.
 func (d *Delivery) RetryDelay() time.Duration {
-	if d.state.sess == nil || d.Final {
+	if d.state.sess == nil || d.Final && d.countedAttempt() == d.Attempt {
 		return 0
 	}
 	return Outcome{}.withBackoff(d).delay

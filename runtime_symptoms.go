@@ -348,7 +348,7 @@ func (sub *Subscription) watchDecision(d *Delivery, made *decision) {
 	switch policy := d.state.policy.Load(); {
 	case v.Action == ActionRetry, v.Action == ActionDeadLetter:
 		s.Kind = symptom.FailingJobs
-		s.Attempt = d.Attempt
+		s.Attempt = d.countedAttempt()
 		s.Published = d.Published
 		if t := &d.state.sess.traits; v.Action == ActionRetry && t.Ordered { // it may block its key
 			s.Key = messageKey(d)

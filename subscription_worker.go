@@ -414,7 +414,7 @@ func (w *worker) takeOver() []*Delivery {
 		case d.state.predecided:
 		case d.handlerOverdue() && !d.StartsOnce(): // it would hang in the next process too
 			s := d.state.sess
-			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, d.age(), w.sub.attemptLimit(d), s.traits)
+			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.countedAttempt(), d.age(), w.sub.attemptLimit(d), s.traits)
 			d.state.verdict = made.verdict
 		default:
 			d.state.verdict = d.interrupted(ErrDraining)

@@ -77,7 +77,7 @@ func recorded(ctx context.Context, router *Router, p *policy, inTx bool, d *sett
 // progressed reports whether the run counts as attempt 1, because it has stored a new result.
 func (x *execution) progressed() bool {
 	s := x.steps.Load()
-	return s != nil && !x.startsOnce && s.Progressed()
+	return s != nil && !x.startsOnce && !s.KeepsAttempts && s.Progressed()
 }
 
 func (x *execution) noteProgress() {

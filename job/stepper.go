@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/internal/workflow/history"
@@ -58,9 +59,10 @@ func stepperOf(ctx context.Context) (*stepper, error) {
 		if queue == nil {
 			return nil, fmt.Errorf("%w: its table has no Steps column; set Table.Steps, and apply the table's migrations", ErrNoRecord)
 		}
-		run := steplog.Run{Attempt: x.delivery.Attempt, Snoozes: x.delivery.Snoozes}
+		h := history.New(steplog.Run{Attempt: x.delivery.Attempt, Snoozes: x.delivery.Snoozes}, x.startsOnce)
+		h.KeepsAttempts = record.KeepsAttempts(x.native)
 		x.steps.CompareAndSwap(nil, &stepper{
-			History: history.New(run, x.startsOnce), execution: x, queue: queue, began: time.Now(), turn: make(chan struct{}, 1),
+			History: h, execution: x, queue: queue, began: time.Now(), turn: make(chan struct{}, 1),
 		})
 	}
 	return x.steps.Load(), nil

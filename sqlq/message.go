@@ -55,7 +55,7 @@ type Info struct {
 	// Group is the value of the Group column.
 	Group string
 	// Attempts is the number of deliveries so far. A [RowLock] counts a delivery only once it has
-	// failed.
+	// failed. A job with steps counts from the last run that made progress.
 	Attempts int
 	// Snoozes is how often the message was snoozed.
 	Snoozes int

@@ -20,7 +20,8 @@ const (
 // for a shared limit or has no attempts left, and a waiting row that a shutdown releases.
 type Attempt struct {
 	// Number is the Delivery.Attempt of the run. It repeats after a snooze or a release, and when a
-	// schedule's RunOnStart runs a retry early. It starts again at 1 after a redrive.
+	// schedule's RunOnStart runs a retry early. It starts again at 1 after a redrive. A run that
+	// stores a step counts as attempt 1, so the next run has the number 1 or 2.
 	Number int
 	// Start is when the handler started. For an attempt without an end, it is the time of the claim.
 	Start time.Time

@@ -157,11 +157,25 @@ func checkBounded(h *History, report report) {
 				continue
 			}
 			before := m.runs[i-1]
-			if h.verdict(before) == Retry && attempt <= h.Events[before.start].Attempt && h.lifeStart(m, r.start) < before.start {
+			failed := h.Events[before.start].Attempt
+			if h.mayHaveProgressed(before) {
+				failed = 1
+			}
+			if h.verdict(before) == Retry && attempt <= failed && h.lifeStart(m, r.start) < before.start {
 				report(h.story(m, r.start), "a failure of message %d was not counted", m.id)
 			}
 		}
 	}
+}
+
+// mayHaveProgressed reports whether a run has called the function of a step or returned its result. If it has
+// stored the step or the end of the sleep that follows, the run counts as attempt 1.
+func (h *History) mayHaveProgressed(r *run) bool {
+	start := &h.Events[r.start]
+	return slices.ContainsFunc(r.events, func(at int) bool {
+		e := &h.Events[at]
+		return (e.Kind == Step || e.Kind == Stored) && e.Process == start.Process && e.Delivery == start.Delivery
+	})
 }
 
 // searchCrashes is the number of crashes that it takes to isolate a message. MaxCrashes counts those

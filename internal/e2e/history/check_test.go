@@ -236,6 +236,8 @@ var doctored = []struct {
 	{oneStartRule, "no interruption", Model{OneStart: true}, "put 1 single; %s; down; dead 1 cut-short", "kill", "stop"},
 	{oneStartRule, "higher limit", Model{OneStart: true}, "put 1 %s; start 1; kill; down; dead 1 cut-short", "single", ""},
 	{"retries are bounded", "not counted", Model{}, "put 1; run 1 o=retry; run 1 a=%s", "2", "1"},
+	{"retries are bounded", "progress", Model{}, "put 1; run 1 o=retry; start 1 a=2; %s; end 1 o=retry; run 1 a=2", "step 1", "info"},
+	{"retries are bounded", "not counted after progress", Model{}, "put 1; start 1; step 1; end 1 o=retry; run 1 a=%s", "2", "1"},
 	{"retries are bounded", "above the limit", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=retry; run 1 a=3 o=retry; %s", "dead 1", "run 1 a=4"},
 	{"no delivery is early", "delayed message", Model{}, "put 1 1s; wait %s; run 1", "1s", "900ms"},
 	{"no delivery is early", "panic", Model{}, "put 1; run 1 o=panic 1s; wait %s; run 1 a=2", "1s", "1ms"},

@@ -21,3 +21,15 @@ func Progressed(native any) bool {
 	p, ok := native.(Progressing)
 	return ok && p.Progressed()
 }
+
+// AttemptKeeper is implemented by a [Progressing] value that ignores the progress of some deliveries.
+type AttemptKeeper interface {
+	// KeepsAttempts reports whether NoteProgress has no effect.
+	KeepsAttempts() bool
+}
+
+// KeepsAttempts calls the method of a Native value that is an [AttemptKeeper], and returns false for any other.
+func KeepsAttempts(native any) bool {
+	k, ok := native.(AttemptKeeper)
+	return ok && k.KeepsAttempts()
+}

@@ -26,6 +26,9 @@ import (
 // History is the state of one run. Only the holder of the job's lease can write its steps, so a run reads
 // them once, and then keeps its own copy current.
 type History struct {
+	// KeepsAttempts is set before the first call if the queue does not reset this job's attempts after progress.
+	KeepsAttempts bool
+
 	run        steplog.Run
 	startsOnce bool
 
@@ -129,7 +132,7 @@ func (h *History) mayRestart() bool { return !h.startsOnce || h.unstored == 0 &&
 
 // waitingRun returns the number of this run as the job's row has it after a snooze.
 func (h *History) waitingRun() steplog.Run {
-	if h.progressed && !h.startsOnce {
+	if h.progressed && !h.startsOnce && !h.KeepsAttempts {
 		return steplog.Run{Attempt: 1, Snoozes: h.run.Snoozes}
 	}
 	return h.run

@@ -55,6 +55,7 @@
 //
 //   - settle.go applies verdicts. settle_batch.go builds the statements for many rows.
 //   - settle_plain.go and settle_autocommit.go are cheaper paths for the usual settlements.
+//   - settle_attempts.go makes a job's attempts count from its last progress.
 //   - settle_cause.go fits an error into the Cause column. settle_dead_table.go refreshes the statements
 //     for a dead-letter table, and settle_change.go lets the outbox replace a statement.
 //   - writer.go runs the transactions, with group commit on a database that has a single writer.

@@ -37,6 +37,9 @@ type job struct {
 	row      *row
 	touched  bool // the delivery still owned the row
 	unlocked bool // its advisory lock was released by a commit
+	// afterProgress is set if the run has stored progress in an attempt after the first. It is read once for each
+	// try, because a handler that a drain has abandoned may still be storing a step.
+	afterProgress bool
 }
 
 // tries is what a settlement keeps from one try to the next.
@@ -72,7 +75,7 @@ func (s *core) beginSettlements(batch []settle.Settlement) (jobs []job, queued [
 			continue
 		}
 		one.Err = nil
-		j := job{s: one, row: r}
+		j := job{s: one, row: r, afterProgress: r.Attempt > 1 && r.Progressed()}
 		if turn := r.flight.BeginSettlement(); turn.Answer == inflight.Queued {
 			queued = append(queued, queuedJob{j, turn.Renewed})
 		} else if s.granted(&j, turn) {

@@ -35,6 +35,7 @@ type row struct {
 	noPriority  bool      // its Priority column is NULL
 	resumed     bool      // it has an expiry, and had stored a step before this claim
 	ordered     bool      // it belongs to a sequence of a FIFO queue
+	deadMember  bool      // it is a dead letter, and a member of a job batch
 	gated       bool      // its claim kept the [driver.Gate] for the handler's transaction
 	processLock string    // the name of its process lock, if any
 	pinned      *pinned   // its dedicated connection, or nil
@@ -45,6 +46,7 @@ type row struct {
 	dbLock     any                      // its advisory lock in the database; guarded by advisoryLock.mu
 	holdsBack  bool                     // it is counted in prefetcher.suspects; guarded by prefetcher.mu
 	prefetched atomic.Bool              // the prefetcher has claimed it, and Receive has not taken it
+	progressed atomic.Bool              // see [row.NoteProgress]
 	synced     bool                     // SyncClaim was called; only its worker uses this
 }
 
@@ -126,6 +128,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 		r.ContentType = schema.TakeHeader(h, settle.HeaderContentType)
 		r.ContentEncoding = schema.TakeHeader(h, settle.HeaderContentEncoding)
 		r.ReplyTo = schema.TakeHeader(h, settle.HeaderReplyTo)
+		r.deadMember = r.batch != "" && h[schema.OriginHeader] != nil
 		delete(h, schema.OriginHeader)
 		delete(h, schema.HoldHeader)
 		delete(h, schema.UniqueHeader)

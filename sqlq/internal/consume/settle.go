@@ -199,7 +199,7 @@ func (s *settler) inLists(todo []*job) bool {
 // listed reports whether a batch statement covers j, or j needs no statement.
 func (s *core) listed(j *job) bool {
 	e := s.event(j)
-	return !s.lacksDestination(e) && j.s.Verdict.Cause != errSuperseded && j.s.Verdict.Event == nil && !j.row.recorder.hasLongResult() && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
+	return !s.lacksDestination(e) && !j.resetsAttempts(e) && j.s.Verdict.Cause != errSuperseded && j.s.Verdict.Event == nil && !j.row.recorder.hasLongResult() && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
 }
 
 // lacksDestination reports whether e is a dead letter that has no dead-letter queue. It fails like a
@@ -243,6 +243,9 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	j.touched, err = s.exec(ctx, ex, e, r, &vs)
 	if errors.Is(err, ErrSuppressed) {
 		return s.suppressedError(j)
+	}
+	if j.touched && j.resetsAttempts(e) {
+		return s.resetAttempts(ctx, ex, j, e, vs)
 	}
 	return err
 }

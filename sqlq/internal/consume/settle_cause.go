@@ -27,7 +27,11 @@ func (s *core) markedCause(j *job) error {
 	if !e.InPlace() {
 		return cause
 	}
-	mark := schema.Mark(s.layout, e, j.row.flight.Fence().Attempt)
+	attempt := j.row.flight.Fence().Attempt
+	if j.resetsAttempts(e) {
+		attempt = afterFirstClaim
+	}
+	mark := schema.Mark(s.layout, e, attempt)
 	if cause != nil {
 		mark += cause.Error()
 	}

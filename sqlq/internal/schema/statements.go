@@ -34,6 +34,7 @@ type Statements struct {
 	StillQueued                      *Statement // counts the row if it is still in the queue
 	Cancelled                        *Statement // counts the row if it was cancelled; only with the job record
 	Progress                         *Statement // writes a row's progress; only with the job record
+	ResetAttempts                    *Statement // sets a settled row's attempt and cause; only with steps
 	StartNote                        *Statement // writes a row's crash count; only with MaxCrashes
 	BeforeEvent, AfterEvent          *Statement // complete a row around a custom event; may be nil
 	Steps                            StepsStatements
@@ -173,6 +174,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	t.Expiries = b.make("", l.expiryQuery())
 	b.predecessors()
 	b.record()
+	t.ResetAttempts = b.make("", l.attemptReset())
 	b.steps()
 	if server != nil {
 		t.Existing = b.make("", l.presenceOf())
@@ -335,6 +337,19 @@ func NextAttempt(l *Layout) Change {
 		return Change{}
 	}
 	return Change{Set: []string{l.Q(RoleAttempt) + " = " + l.d.NextAttempt(l.Column(RoleAttempt), l.Q(RoleAttempt))}}
+}
+
+// attemptReset returns the statement that follows the settlement of a job that has made progress, or "" if the
+// table stores no steps. It needs no fence, because that settlement has locked the row in the same transaction.
+func (l *Layout) attemptReset() string {
+	if !l.Has(RoleSteps) {
+		return ""
+	}
+	set := []string{l.Q(RoleAttempt) + " = " + l.In(RoleAttempt, ":attempt")}
+	if l.Has(RoleCause) {
+		set = append(set, l.Q(RoleCause)+" = "+l.In(RoleCause, ":cause"))
+	}
+	return l.updateByID(set)
 }
 
 // settlement returns the built-in statements that apply an event to one row.
