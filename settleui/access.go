@@ -38,10 +38,10 @@ func (h *handler) admit(w http.ResponseWriter, r *http.Request, ui http.HandlerF
 	}
 	const withLogin = "or set Options.Allow to accept the users of your login"
 	switch err := h.access.token.Serve(w, r, ui); {
-	case errors.Is(err, uitoken.ErrToken):
+	case errors.Is(err, uitoken.ErrToken), errors.Is(err, uitoken.ErrWrongToken):
 		h.logLink(r)
-		forbid(w, fmt.Sprintf("request rejected because %v. Open the link that this process logs with the message %q, "+
-			"add ?token= and the value of its %s to this address, %s", err, linkMessage, uitoken.Variable, withLogin))
+		forbid(w, fmt.Sprintf("request rejected because %v. Open the link that this process logs with the message %q (%s), "+
+			"add ?token= and the value of its %s to this address, %s", err, linkMessage, uitoken.TunnelHint, uitoken.Variable, withLogin))
 	case err != nil:
 		forbid(w, fmt.Sprintf("request rejected because %v. By default the web UI serves only its own machine: "+
 			"open it as localhost, through kubectl port-forward or an SSH tunnel, %s", err, withLogin))
@@ -74,7 +74,7 @@ func (h *handler) logLink(r *http.Request) {
 	// A configured token outlives the process and opens every replica, so it stays out of the log.
 	if !h.access.isRandom {
 		link.RawQuery = "token=$" + uitoken.Variable
-		hint = "open the link with the value of " + uitoken.Variable + ", percent-encoded"
+		hint = "open the link with the value of " + uitoken.Variable
 	}
-	h.logger().WarnContext(r.Context(), linkMessage, "link", link.String(), "hint", hint)
+	h.logger().WarnContext(r.Context(), linkMessage, "link", link.String(), "hint", hint+"; "+uitoken.TunnelHint)
 }

@@ -125,3 +125,33 @@ func TestAccess_LogsTheLinkOncePerMinuteAndOnlyForLocalRequests(t *testing.T) {
 		assert.Len(t, loggedLink.FindAllString(log.String(), -1), 2)
 	})
 }
+
+func TestAccess_AcceptsAPastedToken(t *testing.T) {
+	// Each value is what a browser sends when the token is pasted into its address bar.
+	for token, sent := range map[string]string{
+		"q+Zx/9+k==": "q+Zx/9+k==",
+		"50%+off;x":  "50%+off;x",
+		"a%41":       "a%41",
+		"a&tail=1":   "a&tail=1",
+		"a+b ü":      "a+b%20%C3%BC",
+	} {
+		t.Setenv("SETTLE_UI_TOKEN", token)
+		server := httptest.NewServer(settleui.NewStandalone(settleui.Options{}))
+		b := newCookieBrowser(t)
+		assert.Regexp(t, "^200", b.send(http.MethodGet, server.URL+"/?name=x&token="+sent), token)
+		assert.Equal(t, server.URL+"/?name=x", b.address)
+		assert.Regexp(t, "^200", newCookieBrowser(t).send(http.MethodGet, server.URL+"/?token="+url.QueryEscape(token)+"&name=x"), token)
+		server.Close()
+	}
+}
+
+func TestAccess_ExplainsAWrongTokenAndTheTunnelsPort(t *testing.T) {
+	t.Setenv("SETTLE_UI_TOKEN", "a#b")
+	var log logBuffer
+	server := httptest.NewServer(settleui.NewStandalone(settleui.Options{Logger: log.logger()}))
+	defer server.Close()
+	b := newCookieBrowser(t)
+	assert.Regexp(t, `^403 .*the token in the address is wrong.* write # as %23.* tunnel's port`, b.send(http.MethodGet, server.URL+"/?token=a#b"))
+	assert.Regexp(t, `hint=".*tunnel's port`, log.String())
+	assert.NotContains(t, b.send(http.MethodGet, server.URL), "is wrong")
+}

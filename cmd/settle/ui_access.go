@@ -83,7 +83,7 @@ func (a uiAccess) handler(o settleui.Options) http.Handler {
 			ui.ServeHTTP(w, r)
 		default:
 			if err := a.token.Serve(w, r, ui); err != nil {
-				http.Error(w, err.Error()+"; open the link that settle ui printed when it started", http.StatusForbidden)
+				http.Error(w, err.Error()+"; open the link that settle ui printed when it started; "+uitoken.TunnelHint, http.StatusForbidden)
 			}
 		}
 	})

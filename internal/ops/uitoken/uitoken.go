@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"strings"
 	"sync"
 
 	"github.com/settlemq/settle/internal/ops/userinput"
@@ -24,8 +25,14 @@ const Variable = "SETTLE_UI_TOKEN"
 
 const parameter = "token"
 
-// ErrToken reports a request that is local, but has no valid token.
-var ErrToken = errors.New("the token is missing or outdated")
+// The errors of a request that is local, but has no valid token.
+var (
+	ErrToken      = errors.New("the token is missing or outdated")
+	ErrWrongToken = errors.New("the token in the address is wrong or outdated (in a token, write # as %23 and % as %25)")
+)
+
+// TunnelHint completes the advice to open a link, which has the port on which the process listens.
+const TunnelHint = "behind a tunnel or kubectl port-forward, use localhost and the tunnel's port in the link"
 
 // random is shared by all UIs of the process, because those on one port share a cookie.
 var random = sync.OnceValue(rand.Text)
@@ -65,8 +72,9 @@ func (t Token) Serve(w http.ResponseWriter, r *http.Request, ui http.Handler) er
 		return errors.New("its Host is not localhost or a loopback address")
 	}
 	cookie := t.Cookie(r.Host)
-	if query := r.URL.Query(); r.Method == http.MethodGet && t.hasDigest(Token(query.Get(parameter)).digest()) {
+	if rest, found := t.cutFrom(r.URL.RawQuery); r.Method == http.MethodGet && found {
 		http.SetCookie(w, cookie)
+		query := (&url.URL{RawQuery: rest}).Query()
 		query.Del(parameter) // so that the address bar can be shared
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("Location", "?"+query.Encode())
@@ -74,10 +82,30 @@ func (t Token) Serve(w http.ResponseWriter, r *http.Request, ui http.Handler) er
 		return nil
 	}
 	if sent, err := r.Cookie(cookie.Name); err != nil || !t.hasDigest(sent.Value) {
+		if r.Method == http.MethodGet && strings.Contains("&"+r.URL.RawQuery, "&"+parameter+"=") {
+			return ErrWrongToken
+		}
 		return ErrToken
 	}
 	ui.ServeHTTP(w, r)
 	return nil
+}
+
+// cutFrom reports whether a query has the token, and returns the query without it. A token that was pasted
+// may contain "&", and then extends to the end of the query.
+func (t Token) cutFrom(query string) (rest string, found bool) {
+	before, pasted, _ := strings.Cut("&"+query, "&"+parameter+"=")
+	if value, after, _ := strings.Cut(pasted, "&"); t.isSpelled(value) {
+		return before + "&" + after, true
+	}
+	return before, t.isSpelled(pasted)
+}
+
+// isSpelled reports whether text is the token: percent-encoded, unchanged, or as a browser sends it after it was
+// pasted. A browser encodes some characters, but leaves the "+" of base64, which a query would read as a space.
+func (t Token) isSpelled(text string) bool {
+	is := func(text string, err error) bool { return err == nil && t.hasDigest(Token(text).digest()) }
+	return is(url.QueryUnescape(text)) || is(text, nil) || is(url.PathUnescape(text))
 }
 
 // digest returns the token in a form that a cookie can hold, whatever its characters.
