@@ -33,7 +33,7 @@ type scheduleSite struct {
 }
 
 func eachScheduleSite(t *testing.T, test func(t *testing.T, s scheduleSite)) {
-	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL} {
+	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			var db interface {
@@ -109,7 +109,7 @@ func TestScheduleActions_SayWhatTheyDrop(t *testing.T) {
 		row := func(name string) view { return v.open(schedulesView).scheduleRow(name) }
 		const missed = "2020-06-01 00:00:00 UTC"
 		assert.Contains(t, row("cleanup").text(), "Pause cleanup and drop its missed runs since "+missed)
-		assert.Contains(t, pressScheduleButton(row("cleanup"), "pause").text(), "Resuming drops its runs since "+missed)
+		assert.Contains(t, pressScheduleButton(row("cleanup"), "pause").text(), "Resuming drops any runs since "+missed)
 		resumed := pressScheduleButton(row("cleanup"), "resume")
 		assert.Contains(t, resumed.text(), "was resumed. Any runs from "+missed+" to ")
 		pressScheduleButton(row("cleanup"), "pause")
@@ -161,7 +161,6 @@ func TestStoredScheduleActions_MatchTheirPage(t *testing.T) {
 		for _, name := range []string{"digest/acme", "report/acme"} {
 			require.NoError(t, s.store.Put(t.Context(), schedule.Stored{Name: name, When: schedule.Every(100_000 * time.Hour), Job: storedReport.Template(name)}))
 		}
-		s.exec("UPDATE stored_schedules SET last_instant = '2020-01-15T00:00:00Z'")
 		v := s.ui()
 		assert.Equal(t, []string{"digest/acme"}, v.open(storedView+"&prefix="+url.QueryEscape(" digest/\t")).scheduleNames())
 		row := func() view { return v.open(storedView).scheduleRow("digest/acme") }
@@ -169,8 +168,8 @@ func TestStoredScheduleActions_MatchTheirPage(t *testing.T) {
 		running := row()
 		paused := pressScheduleButton(running, "pause")
 		assert.Contains(t, paused.text(), "was paused")
-		assert.Contains(t, paused.text(), "Resuming drops its runs after 2020-01-15 00:00:00 UTC")
-		assert.Contains(t, pressScheduleButton(row(), "resume").text(), "was resumed. Its runs after 2020-01-15 00:00:00 UTC and up to ")
+		assert.Equal(t, []string{"digest/acme"}, paused.follow("Paused").scheduleNames())
+		assert.Contains(t, pressScheduleButton(row(), "resume").text(), "was resumed.")
 		assert.NotContains(t, v.open(paused.address).text(), "was paused")
 		repeated := pressScheduleButton(running, "pause")
 		assert.Equal(t, http.StatusConflict, repeated.code)

@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/tableprefix"
@@ -167,7 +166,7 @@ func (h *handler) showStored(w http.ResponseWriter, r *http.Request, at address)
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	view.Report = storedReport(ctx, store, at.Result, r.URL.Query())
+	view.Report = storedReport(ctx, store, at.Result, r.URL.Query().Get("entry"))
 	page, err := store.Browse(ctx, view.At.StoredQuery)
 	view.Err = err
 	queues := h.scheduleQueues()
@@ -187,8 +186,7 @@ func (h *handler) showStored(w http.ResponseWriter, r *http.Request, at address)
 
 // storedReport describes the result of a change. It is empty unless that fits the schedule as it is now, because
 // anyone can write a link, and the schedule may have changed again.
-func storedReport(ctx context.Context, store shownStore, do string, result url.Values) string {
-	name := result.Get("entry")
+func storedReport(ctx context.Context, store shownStore, do, name string) string {
 	change, known := storedChanges[do]
 	if !known || name == "" {
 		return ""
@@ -205,15 +203,10 @@ func storedReport(ctx context.Context, store shownStore, do string, result url.V
 		return ""
 	}
 	text := fmt.Sprintf(change.report, cut(name, excerptSize))
-	from, badFrom := time.Parse(time.RFC3339, result.Get("from"))
-	to, badTo := time.Parse(time.RFC3339, result.Get("to"))
-	switch {
-	case do != "resume" || badFrom != nil || badTo != nil:
-		return text
-	case from.IsZero():
-		return fmt.Sprintf("%s Its runs up to %s were dropped.", text, stamp(to))
+	if do == "resume" && !s.Next.IsZero() {
+		text += " Its next run is at " + stamp(s.Next) + "."
 	}
-	return fmt.Sprintf("%s Its runs after %s and up to %s were dropped.", text, stamp(from), stamp(to))
+	return text
 }
 
 func (h *handler) describeStored(s schedule.Stored) storedRow {
@@ -299,19 +292,12 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 	back := readStoredQuery(r, store).String()
 	name := r.PostFormValue("entry")
 	if !h.useTicket(r.Context(), t) {
-		text := strings.TrimSpace(submittedText + " " + storedReport(r.Context(), store, do, url.Values{"entry": {name}}))
+		text := strings.TrimSpace(submittedText + " " + storedReport(r.Context(), store, do, name))
 		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: text, Back: back})
 		return
 	}
 	ctx, cancel := detach(r.Context())
 	defer cancel()
-	result := url.Values{"result": {do}, "entry": {name}}
-	if do == "resume" {
-		if before, err := store.Get(ctx, name); err == nil && before.Paused { // the resume reports any error
-			result.Set("from", before.Last.UTC().Format(time.RFC3339))
-			result.Set("to", time.Now().UTC().Format(time.RFC3339))
-		}
-	}
 	err = h.logChange(ctx, change.apply(store.Store, ctx, name), change.logged, "store", store.key, "entry", cut(name, excerptSize))
 	if err != nil {
 		h.returnTicket(ctx, t)
@@ -326,6 +312,6 @@ func (h *handler) changeStored(w http.ResponseWriter, r *http.Request, do string
 	case err != nil:
 		h.fail(w, r, err)
 	default:
-		redirect(w, back+"&"+result.Encode())
+		redirect(w, back+"&"+url.Values{"result": {do}, "entry": {name}}.Encode())
 	}
 }

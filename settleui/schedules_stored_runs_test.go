@@ -131,3 +131,37 @@ func TestSchedules_LinkToTheJobsOfAMessageThatNamesItsQueue(t *testing.T) {
 		assert.Len(t, v.open(schedulesView).scheduleRow("digest").follow("Its jobs").follow("Open the list").ids(), 1)
 	})
 }
+
+func TestStoredSchedules_ResumeNamesNoPeriodThatTheStoreDoesNotKnow(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		store := d.newStore()
+		require.NoError(t, store.Put(t.Context(), schedule.Stored{Name: "a", When: schedule.Every(20 * time.Second), Job: storedReport.Template("")}))
+		rt := &settle.Runtime{Logger: d.log.logger()}
+		rt.Add(store)
+		run(t, rt)
+		v := d.showStores(store)
+		press := func(do string) string { return pressScheduleButton(v.open(storedView).scheduleRow("a"), do).text() }
+		press("pause")
+		time.Sleep(70 * time.Second) // three runs are dropped before the manual one
+		press("run")
+		d.await(sqlq.JobReady, 1)
+		assert.NotContains(t, v.open(storedView).scheduleRow("a").text(), "drops")
+		assert.Contains(t, press("resume"), "was resumed. Its next run is at 2000-01-01 00:01:20 UTC. All")
+
+		press("pause")
+		assert.NotContains(t, press("resume"), "dropped", "no run was due")
+	})
+}
+
+func TestStoredSchedules_PauseClaimsNoMissedRunForALateRunNow(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		store := d.newStore("a")
+		require.NoError(t, store.RunNow(t.Context(), "a"))
+		row := func() string { return d.showStores(store).open(storedView).scheduleRow("a").text() }
+		time.Sleep(5 * time.Minute)
+		assert.Contains(t, row(), "overdue")
+		assert.NotContains(t, row(), "missed runs")
+		time.Sleep(time.Hour)
+		assert.Contains(t, row(), "Pause a and drop its missed runs since 2000-01-01 01:00:00 UTC")
+	})
+}

@@ -81,7 +81,7 @@ func (s *shell) scheduleEntries(ctx context.Context, cmd *cli.Command) error {
 		if len(paused) > 0 {
 			s.note("\npaused: the next run advances, but nothing is enqueued")
 			for _, e := range paused {
-				s.note("resuming %s drops its runs from %s until then", shownName(e.Name), formatTime(e.DroppedSince))
+				s.note("resuming %s drops any runs from %s until then", shownName(e.Name), formatTime(e.DroppedSince))
 			}
 			s.note("resume an entry: settle%s schedules -resume NAME%s", s.repeatedFlags(), tables)
 		}

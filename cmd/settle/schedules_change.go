@@ -68,7 +68,7 @@ func resumeLoss(rows []schedule.Status, now time.Time) entryLoss {
 		return entryLoss{}
 	}
 	return entryLoss{
-		fmt.Sprintf("the resume drops the runs from %s to %s", formatTime(e.DroppedSince), formatTime(now)),
+		fmt.Sprintf("the resume drops any runs from %s to %s", formatTime(e.DroppedSince), formatTime(now)),
 		map[string]any{"dropped_since": utc(e.DroppedSince), "dropped_until": utc(now)},
 	}
 }

@@ -18,9 +18,9 @@ func TestSchedules_SayWhatAChangeDrops(t *testing.T) {
 		s.grant(map[string]string{"schedules": "SELECT, INSERT, UPDATE, DELETE"})
 		missed := formatTime(time.Date(2020, 1, 16, 0, 0, 0, 0, time.UTC))
 		assert.Contains(t, s.operate("schedules -pause a").errs, "drops the runs that were missed since "+missed)
-		assert.Contains(t, s.operate("schedules").errs, "resuming a drops its runs from "+missed)
-		assert.Contains(t, s.operate("schedules -dry-run -resume a").errs, "drops the runs from "+missed+" to ")
-		assert.Contains(t, s.operate("schedules -resume a").errs, "drops the runs from "+missed+" to ")
+		assert.Contains(t, s.operate("schedules").errs, "resuming a drops any runs from "+missed)
+		assert.Contains(t, s.operate("schedules -dry-run -resume a").errs, "drops any runs from "+missed+" to ")
+		assert.Contains(t, s.operate("schedules -resume a").errs, "drops any runs from "+missed+" to ")
 		assert.Empty(t, s.operate("schedules -resume a").errs, "it is no longer paused")
 		assert.Contains(t, s.operate("schedules -dry-run -forget a").errs, "not overdue")
 
@@ -62,6 +62,8 @@ func TestStoredSchedules_SayWhatAResumeDrops(t *testing.T) {
 	last := time.Date(2020, 1, 15, 0, 0, 0, 0, time.UTC)
 	assert.Contains(t, s.operate("stored-schedules pause a").errs, "missed since "+formatTime(last.Add(time.Hour)))
 	for _, command := range []string{"stored-schedules resume -dry-run a", "stored-schedules resume a"} {
-		assert.Contains(t, s.operate(command).errs, "drops the runs after the last, at "+formatTime(last))
+		errs := s.operate(command).errs
+		assert.Contains(t, errs, "any runs that were due during the pause are not made up")
+		assert.NotContains(t, errs, formatTime(last), "the last run does not show when the pause began")
 	}
 }

@@ -236,11 +236,6 @@ func storedLoss(change string, e schedule.Stored, now time.Time) entryLoss {
 		return missedLoss(e.Next)
 	case change != "resume" || !e.Paused:
 		return entryLoss{}
-	case e.Last.IsZero():
-		return entryLoss{"the resume drops all runs up to " + formatTime(now), map[string]any{"dropped_until": utc(now)}}
 	}
-	return entryLoss{
-		fmt.Sprintf("the resume drops the runs after the last, at %s, up to %s", formatTime(e.Last), formatTime(now)),
-		map[string]any{"dropped_since": utc(e.Last), "dropped_until": utc(now)},
-	}
+	return entryLoss{"any runs that were due during the pause are not made up", map[string]any{"dropped_until": utc(now)}}
 }
