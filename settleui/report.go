@@ -36,8 +36,22 @@ type report struct {
 	Running              bool
 	Ended                time.Time // zero if it is running or ran in another process
 	Progress             string    // the address of the progress page, on a list while it is running
+	Scope                *scope    // nil if it is unknown
 
 	id string
+}
+
+// scope names the list from which the jobs or dead letters of an operation were chosen.
+type scope struct {
+	List    string // such as "waiting jobs"
+	Filters []figure
+}
+
+func scopeOf(at address) *scope {
+	if at.isDead() {
+		return &scope{"dead letters", at.filters()}
+	}
+	return &scope{at.State + " jobs", at.filters()}
 }
 
 // refusal is one reason why jobs or dead letters were not changed.
@@ -169,26 +183,43 @@ func parseSummary(text string) *report {
 	return nil
 }
 
+// reportOf returns the report of an operation, which another user may have started, as this request may see it.
+func (h *handler) reportOf(w *work) *report {
+	r := h.sees.report(w.report())
+	if w.from.Source == "" {
+		return r
+	}
+	r.Scope = scopeOf(w.from)
+	if h.sees.check(w.from) != nil {
+		r.Scope.Filters = []figure{{"Filter", hiddenText}}
+		r.RunningList = ""
+	}
+	return r
+}
+
 // latestReport returns the report for the list at: of the operation that led there, or else of this
 // process's latest one. It returns nil if there is nothing recent to report.
 func (h *handler) latestReport(q queue, at address) *report {
 	place := h.placeOf(q, at)
 	if linked := parseSummary(at.Result); linked != nil {
 		if w := h.findWork(place, linked.id); w != nil && linked.id != "" {
-			return h.sees.report(w.report())
+			return h.reportOf(w)
 		}
 		linked.RunningList = q.runningList(at)
+		if at.State != "" { // the grouped dead letters have lost their filter by cause; see address.result
+			linked.Scope = scopeOf(at)
+		}
 		return linked
 	}
 	w := h.findWork(place, "")
 	if w == nil {
 		return nil
 	}
-	r := w.report()
+	r := h.reportOf(w)
 	if r.Running {
 		r.Progress = w.address(at)
 	} else if time.Since(r.Ended) > showsDone {
 		return nil
 	}
-	return h.sees.report(r)
+	return r
 }

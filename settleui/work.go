@@ -25,8 +25,9 @@ type work struct {
 	id          string
 	place       string // the Name of the queue or dead-letter queue
 	action      *button
-	total       int    // as confirmed; 0 if unknown
-	runningList string // the address of the running jobs that match its filters, or empty
+	from        address // the list whose jobs or dead letters it changes; zero for an edit
+	total       int     // as confirmed; 0 if unknown
+	runningList string  // the address of the running jobs that match its filters, or empty
 	cancel      context.CancelFunc
 	done        chan struct{} // closed when it has ended
 
@@ -56,6 +57,7 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	made := &work{id: string(cmp.Or(s.ticket, newTicket())), place: h.placeOf(q, at), action: b, total: s.Within.Count, cancel: cancel, done: make(chan struct{})}
+	made.from = at.list()
 	made.runningList = q.runningList(at)
 	if !h.begin(made) {
 		cancel()
@@ -99,7 +101,7 @@ func (h *handler) showSubmitted(w http.ResponseWriter, r *http.Request, status i
 	page := alreadyDone{Text: submittedText, Back: at.result().String()}
 	if first := h.findWork("", string(t)); first != nil {
 		first.await(r.Context())
-		page.Report = h.sees.report(first.report())
+		page.Report = h.reportOf(first)
 		if page.Report.Running {
 			page.Report.Progress = first.address(at)
 		}
@@ -248,7 +250,7 @@ func (h *handler) serveWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		showEnd(w, r, at, made)
 		return
 	default:
-		view.Report = h.sees.report(made.report())
+		view.Report = h.reportOf(made)
 		page.Work = made.id
 	}
 	view.Working = true
