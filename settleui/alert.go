@@ -2,6 +2,7 @@ package settleui
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle/internal/ops/symptom"
@@ -24,6 +25,8 @@ type alert struct {
 	Subject string // the queue or service; empty if the text names it
 	Help    pageLink
 	Job     string // the address of the affected message, or empty
+
+	jobs sqlq.Browser // nil unless it is about a queue of a table
 }
 
 // On returns the alert for the page with the given heading, which needs no link to itself.
@@ -36,7 +39,7 @@ func (a alert) On(heading string) alert {
 
 // newAlert describes a. s is zero if this process does not know the queue.
 func (h *handler) newAlert(ctx context.Context, a control.Attention, s summary) alert {
-	item := alert{Attention: a, Subject: a.Queue}
+	item := alert{Attention: a, Subject: a.Queue, jobs: s.jobs}
 	item.Text = cut(a.Text, evidenceSize)
 	item.Err = cut(a.Err, evidenceSize)
 	item.MessageID = cut(a.MessageID, excerptSize)
@@ -61,6 +64,22 @@ func (h *handler) newAlert(ctx context.Context, a control.Attention, s summary) 
 		item.Help = pageLink{"Subscription", h.cardAddress(s.queue)}
 	}
 	return item
+}
+
+// causeLinks returns a link to By cause for each table that has an alert about failures. One outage raises alerts
+// in many queues, and only that page shows that they have the same cause.
+func (h *handler) causeLinks(alerts []alert) (links []pageLink) {
+	for _, table := range h.wholeTables() {
+		t := table.jobs.Table()
+		fails := slices.ContainsFunc(alerts, func(a alert) bool {
+			isFailure := a.Kind == symptom.FailingJobs || a.Kind == symptom.DeadLetters || a.Kind == symptom.Breaker || a.Kind == symptom.Unhandled
+			return isFailure && a.jobs != nil && a.jobs.Table().Schema == t.Schema && a.jobs.Table().Name == t.Name
+		})
+		if fails && h.sees.Errors {
+			links = append(links, pageLink{table.Name, table.Causes()})
+		}
+	}
+	return links
 }
 
 // sectionLink returns a link if this process has the page.

@@ -3,6 +3,8 @@ package settleui_test
 import (
 	"context"
 	"errors"
+	"net/http"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -199,5 +201,30 @@ func TestAttention_RelaysItemReplacesThatOfItsOutbox(t *testing.T) {
 		text := v.open("").text()
 		assert.Regexp(t, `relay The outbox has dead letters.* Outbox of .* Last error: .*no such exchange`, text)
 		assert.NotContains(t, text, "has 1 dead letter")
+	})
+}
+
+func TestAttention_FailuresLinkToTheCausesOfAllQueues(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		rt := &settle.Runtime{Logger: d.log.logger(), Control: newControl(d)}
+		for _, name := range []string{"emails", "invoices", "orders"} {
+			queue := d.emails.WithQueue(name)
+			rt.Handle(queue, func(context.Context, *settle.Delivery) settle.Outcome {
+				return settle.DeadLetter(errors.New("card declined"))
+			}, settle.Options{DeadLetter: name + ".dead"})
+		}
+		run(t, rt)
+		o := settleui.Options{Control: newControl(d)}
+		assert.NotContains(t, d.standalone(o).open("").text(), "By cause")
+		for _, name := range []string{"emails", "invoices", "orders"} {
+			d.publish(30, settle.Message{To: name})
+		}
+		time.Sleep(30 * time.Second)
+
+		overview := d.standalone(o).open("")
+		assert.Equal(t, 1, strings.Count(overview.text(), "By cause"))
+		assert.Regexp(t, "90 card declined emails invoices orders", overview.follow("By cause").text())
+		o.MaySee = func(_ *http.Request, f settleui.Field) bool { return f != settleui.FieldErrors }
+		assert.NotContains(t, d.standalone(o).open("").text(), "By cause")
 	})
 }

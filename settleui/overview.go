@@ -41,8 +41,9 @@ type overview struct {
 	States      []string
 	Orders      []string
 	Cards       []card
-	LinksCards  bool // the rows link to the cards, which are too many to show
-	Shared      bool // shared control is configured
+	Causes      []pageLink // the tables whose queues have failures, grouped by cause
+	LinksCards  bool       // the rows link to the cards, which are too many to show
+	Shared      bool       // shared control is configured
 	HasBrokers  bool
 	HasActivity bool
 	Errs        folded[error]  // what could not be read
@@ -114,6 +115,7 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request, at addres
 		view.HasActivity = view.HasActivity || view.Shared || s.Activity.Chart != nil
 		view.HasBrokers = view.HasBrokers || s.Key != "" && s.IsBroker()
 	}
+	view.Causes = h.causeLinks(view.Alerts)
 	view.Unchecked = fold(view.unchecked(all))
 	view.Errs = fold(errs)
 
