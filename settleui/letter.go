@@ -15,6 +15,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/internal/ops/display"
@@ -53,34 +54,27 @@ type foundLetter struct {
 	risk  error // why a redrive could lose data, or nil
 }
 
-// getLetter returns the dead letter at.Letter. If it reports false, it has answered the request. t is the
-// ticket of a submitted form, or empty.
-func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at address, t ticket) (l foundLetter, ok bool) {
-	var err error
+// getLetter returns the dead letter at.Letter. Its error matches [deadletter.ErrNotFound] if there is none.
+func (h *handler) getLetter(ctx context.Context, q queue, at address) (l foundLetter, err error) {
 	if l.queue, err = h.deadLetters(q); err != nil {
-		h.refuse(w, r, http.StatusNotFound, err.Error())
-		return l, false
+		return l, noLettersError{err}
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	l.Letter, err = deadletter.Get(ctx, l.queue.reportingRisk(&l.risk), at.Letter)
-	// The ticket is checked after the read, because a concurrent submission of the form may have removed the
-	// dead letter just before it.
-	switch {
-	case t != "" && h.isUsed(r.Context(), t):
-		h.showSubmitted(w, r, http.StatusConflict, at, t)
-		return l, false
-	case errors.Is(err, deadletter.ErrNotFound):
-		h.refuse(w, r, http.StatusNotFound, "This message is no longer a dead letter: it was redriven or deleted.")
-	case err != nil:
-		h.fail(w, r, err)
-	}
-	return l, err == nil
+	return l, err
 }
 
+// noLettersError reports that a queue has no dead-letter queue.
+type noLettersError struct{ error }
+
 func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at address) {
-	l, ok := h.getLetter(w, r, q, at, "")
-	if !ok {
+	l, err := h.getLetter(r.Context(), q, at)
+	if errors.Is(err, deadletter.ErrNotFound) {
+		h.refuse(w, r, http.StatusNotFound, "This message is no longer a dead letter: it was redriven or deleted.")
+		return
+	} else if err != nil {
+		h.fail(w, r, err)
 		return
 	}
 	switch readOnly := whyNotEditable(l); {
@@ -140,15 +134,19 @@ func whyNotEditable(l foundLetter) error {
 	return nil
 }
 
+// editor returns the form with a text. l is zero if the dead letter could not be read.
 func (h *handler) editor(r *http.Request, at address, l foundLetter, text string) editor {
-	at.Edit = false
-	at.Version = cmp.Or(at.Version, letterVersion(l.Letter))
-	form := at.String()
-	at.Version = ""
-	return editor{
-		frame: h.frame("Edit and redrive", r), Back: at.String(), Form: form, Cause: display.Cut(l.Cause, causeSize),
-		Text: text, Type: cut(l.Message.Type, excerptSize), Risk: l.risk, Ticket: newTicket(),
+	view := editor{frame: h.frame("Edit and redrive", r), Text: text, Risk: l.risk, Ticket: newTicket()}
+	if l.Letter != nil {
+		at.Version = cmp.Or(at.Version, letterVersion(l.Letter))
+		view.Cause = display.Cut(l.Cause, causeSize)
+		view.Type = cut(l.Message.Type, excerptSize)
 	}
+	at.Edit = false
+	view.Form = at.String()
+	at.Version = ""
+	view.Back = at.String()
+	return view
 }
 
 // letterVersion changes when a message is redriven and fails again, although it may keep its ID.
@@ -166,30 +164,40 @@ var errStaleEdit = errors.New("nothing was redriven: the message was redriven or
 	"go back to see its current state")
 
 // editLetter redrives a dead letter with the body from the form. After an error, it shows the form
-// again with the user's text.
-func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at address) {
+// again with the user's text, and says whether anything was redriven.
+func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, at address) {
 	if at.Letter == "" || !r.PostForm.Has("body") {
 		h.fail(w, r, inputError{errors.New(`editing needs the address of one dead letter and the form field "body"`)})
 		return
 	}
 	t, invalid := readTicket(r.PostFormValue(ticketField))
-	l, ok := h.getLetter(w, r, q, at, t)
-	if !ok {
+	var l foundLetter
+	q, unusable := h.findAt(r.Context(), at)
+	if unusable == nil {
+		l, unusable = h.getLetter(r.Context(), q, at)
+	}
+	// The ticket is checked after the read, because a concurrent submission of the form may have removed the
+	// dead letter just before it.
+	if t != "" && h.isUsed(r.Context(), t) {
+		h.showSubmitted(w, r, http.StatusConflict, at, t)
 		return
 	}
-	if err := whyNotEditable(l); err != nil {
-		h.fail(w, r, err)
-		return
+	var original []byte
+	if unusable == nil {
+		original = l.Message.Body
+		unusable = whyNotEditable(l)
 	}
 	view := h.editor(r, at, l, r.PostFormValue("body"))
 	view.Ticket = cmp.Or(t, view.Ticket)
-	body := editedBody(l.Message.Body, view.Text)
+	body := editedBody(original, view.Text)
 	switch err := json.Unmarshal(body, new(json.RawMessage)); {
-	case isStale(at, l):
+	case errors.Is(unusable, deadletter.ErrNotFound), unusable == nil && isStale(at, l):
 		view.Err = errStaleEdit
+	case unusable != nil:
+		view.Err = fmt.Errorf("nothing was redriven: %w", unusable)
 	case invalid != nil:
 		view.Err = inputError{errors.New("nothing was redriven: the form had expired; save it again")}
-	case err != nil && json.Valid(l.Message.Body) && r.PostFormValue("anyway") == "":
+	case err != nil && json.Valid(original) && r.PostFormValue("anyway") == "":
 		view.NotJSON = true
 		view.Err = inputError{errors.New("nothing was redriven: the original is JSON, but the edited text is not: " + err.Error())}
 	case !h.useTicket(r.Context(), t):
@@ -230,9 +238,13 @@ func (h *handler) redriveEdited(ctx context.Context, l foundLetter, edit deadlet
 	if !l.At.IsZero() {
 		edit.Until = l.At.Add(time.Nanosecond)
 	}
-	err = deadletter.RedriveEdited(ctx, l.queue, l.ID, edit)
-	if errors.Is(err, deadletter.ErrNotFound) {
+	switch err = deadletter.RedriveEdited(ctx, l.queue, l.ID, edit); {
+	case errors.Is(err, settle.ErrUnconfirmed):
+		err = fmt.Errorf("the message may have been redriven, so check its queue before you save again: %w", err)
+	case errors.Is(err, deadletter.ErrNotFound):
 		return errStaleEdit
+	case err != nil:
+		err = fmt.Errorf("nothing was redriven: %w", err)
 	}
 	return h.logChange(ctx, err, "dead letter edited and redriven from web UI",
 		"place", l.queue.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize), "allow_loss", edit.AllowLoss)

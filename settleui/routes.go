@@ -220,13 +220,17 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.changeBatch(w, r, at, do)
 		return
 	}
+	if do == "edit" && h.sees.All { // it keeps the form even if the queue cannot be found
+		h.editLetter(w, r, at)
+		return
+	}
 	q, err := h.findAt(r.Context(), at)
 	switch {
 	case err != nil:
 		h.fail(w, r, err)
 	case r.PostForm.Has("ask"):
 		h.ask(w, r, at, r.PostFormValue("ask"))
-	case q.whole != nil && (do == "pause" || do == "resume" || do == "edit"):
+	case q.whole != nil && (do == "pause" || do == "resume"):
 		h.fail(w, r, unknownAction(do))
 	case do == "pause" || do == "resume":
 		if err := h.pauseQueue(r, q, do); err != nil {
@@ -240,10 +244,8 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.changeJob(w, r, q, at, do)
 	case do == "stop":
 		h.serveWork(w, r, q, at, true)
-	case do == "edit" && !h.sees.All:
-		h.fail(w, r, h.sees.deny("editing"))
 	case do == "edit":
-		h.editLetter(w, r, q, at)
+		h.fail(w, r, h.sees.deny("editing"))
 	default:
 		h.startWork(w, r, q, at, do)
 	}
@@ -260,7 +262,7 @@ func statusOf(err error) int {
 	switch _, input := errors.AsType[inputError](err); {
 	case err == nil:
 		return http.StatusOK
-	case errors.Is(err, errNoQueue), errors.Is(err, schedule.ErrNoEntry), errors.Is(err, batch.ErrNotFound):
+	case errors.Is(err, errNoQueue), errors.As(err, new(noLettersError)), errors.Is(err, schedule.ErrNoEntry), errors.Is(err, batch.ErrNotFound):
 		return http.StatusNotFound
 	case errors.Is(err, errHidden):
 		return http.StatusForbidden

@@ -174,7 +174,7 @@ func TestDeadLetters_RedriveAndDelete(t *testing.T) {
 	tab.awaitText("h1", "Dead letter 48161")
 	assert.Contains(t, evaluate(tab, chromedp.TextContent("pre")), `"name": "<script>document.title='run'</script>`, "markup must be escaped")
 	assert.Equal(t, "Dead letter · Shop", evaluate(tab, chromedp.Title()))
-	tab.do(press("send back"))
+	tab.do(chromedp.Click(".confirm summary"), press("send back"))
 	tab.awaitText(".report", "1 dead letter redriven")
 	tab.awaitText(".reason h2", "11 no stock")
 	tab.do(chromedp.Click(".back a"))
