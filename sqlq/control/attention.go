@@ -152,8 +152,12 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 	switch fresh := f.Now.Sub(e.Sampled) < lostAfter; {
 	case len(e.live) > 0:
 	case e.consumers > 0, e.running && !e.lost && !e.stopped: // a worker that does not report
-		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) && len(e.shared.KeyPauses) == 0 {
-			add(symptom.Stalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
+		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) {
+			var doubt string
+			if e.mayWaitForKeyPause() {
+				doubt = " It may be one of the paused jobs."
+			}
+			add(symptom.Stalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.%s", e.Age.Round(time.Second), doubt)
 		}
 	case fresh && *e.Backlog > 0 && workflow.IsSignalQueue(groupOf(e.Name)):
 		add(symptom.NoWorkers, "", "No live worker has passed this signal to Router.Use, and its backlog is %s. "+

@@ -56,6 +56,7 @@ type depthSource struct {
 	values context.Context // the values for its queries
 	by     string          // see sample.By
 	watch  *symptom.Queue  // nil unless this process consumes the queue
+	pauses []KeyPause      // empty unless this process consumes the queue
 }
 
 // RecordBacklog adds the backlog of queues to the history until ctx ends. Run it in a process that
@@ -83,7 +84,7 @@ func (r *reporter) sample(running context.Context) {
 		w.listing.Record(w.ctx, r.logger, listTask, err)
 		for _, q := range listed {
 			if q.Source != nil {
-				sources[NameOf(q.Source)] = depthSource{q, countcache.AllowCapped(w.ctx, symptom.DefaultAfter), "", nil}
+				sources[NameOf(q.Source)] = depthSource{q, countcache.AllowCapped(w.ctx, symptom.DefaultAfter), "", nil, nil}
 			}
 		}
 	}
@@ -92,7 +93,7 @@ func (r *reporter) sample(running context.Context) {
 		source, ok := sub.Source().(settle.DepthSource)
 		if state := sub.Status().State; ok && (state == settle.StateOpen || state == settle.StatePaused) {
 			values := countcache.AllowCapped(g.values, sub.Attention().After)
-			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, values, r.worker.ID, g.member.Watch}
+			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, values, r.worker.ID, g.member.Watch, g.keyPauses()}
 		}
 	}
 	turn, end := database.Admit(ctx, r.store.DB, admission.Poll, r.store.Name, 0)
@@ -107,6 +108,7 @@ func (r *reporter) sample(running context.Context) {
 	}
 	steps[0].add(steps[1])
 	maps.DeleteFunc(r.due, func(name string, _ time.Time) bool { return sources[name].Source == nil })
+	maps.DeleteFunc(r.pausedUpTo, func(name, _ string) bool { return sources[name].Source == nil })
 	last := func(name string) sample { return cmp.Or(steps[0][name], new(tally)).Last }
 	began := time.Now()
 	names := slices.SortedFunc(maps.Keys(sources), func(a, b string) int { return r.due[a].Compare(r.due[b]) })
@@ -148,6 +150,7 @@ func (r *reporter) recordDepth(ctx context.Context, name string, q depthSource, 
 	r.due[name] = time.Now()
 	s := newSample(d, r.store.now().UTC(), q.by)
 	s.Shared = r.sharedCountsOf(ctx, q, d)
+	s.Unpaused = r.readUnpaused(ctx, name, q, s)
 	if q.by == "" && s.Depth.Running > 0 && !s.depth().MovedSince(last.depth()) {
 		s.Progress = r.readProgress(ctx, name, q)
 	}

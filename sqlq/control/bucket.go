@@ -103,6 +103,8 @@ type tally struct {
 	Last      sample            `json:"last,omitzero"`
 	LongRun   bool              `json:"long_run,omitempty"`  // see [symptom.Queue.HasLongRun]
 	Saturated bool              `json:"saturated,omitempty"` // see [symptom.Queue.IsSaturated]
+
+	PauseHolds bool `json:"pause_holds,omitempty"` // see [queueGate.pauseHolds]
 }
 
 // sample is one reading of a queue's depth.
@@ -115,6 +117,7 @@ type sample struct {
 	Dead     *int           `json:"dead,omitempty"`
 	Depth    symptom.Depth  `json:"depth"`
 	Progress string         `json:"progress,omitempty"` // see [reporter.readProgress]
+	Unpaused *unpaused      `json:"unpaused,omitempty"` // see [reporter.readUnpaused]
 	Shared   *sharedCounts  `json:"shared,omitempty"`   // nil unless other processes may use the reading
 }
 
@@ -152,6 +155,7 @@ func (t *tally) add(other *tally) {
 	t.Backlog = peak(t.Backlog, other.Backlog)
 	t.LongRun = t.LongRun || other.LongRun
 	t.Saturated = t.Saturated || other.Saturated
+	t.PauseHolds = t.PauseHolds || other.PauseHolds
 	t.Age = peak(t.Age, other.Age)
 	if other.Last.At.After(t.Last.At) {
 		t.Last = other.Last

@@ -135,9 +135,10 @@ type reporter struct {
 	unsure   map[slot]tallies
 	revision int64
 	// overtaken reports that an erasure has changed the worker's row during the last write, which left it so.
-	overtaken bool
-	due       map[string]time.Time // when the depth of each queue may be read again
-	exempt    map[string]bool      // by queue, as it was last found in the table
+	overtaken  bool
+	due        map[string]time.Time // when the depth of each queue may be read again
+	pausedUpTo map[string]string    // by queue, the cursor behind the paused jobs; see [reporter.readUnpaused]
+	exempt     map[string]bool      // by queue, as it was last found in the table
 
 	interrupted   []interruption
 	queueServices []string
@@ -183,7 +184,7 @@ func (r *reporter) document(open []*queueGate) storedReport {
 
 // startReporter starts the goroutine that writes reports. The caller holds reports.mu.
 func (c *Control) startReporter(consumes bool) (stop func()) {
-	r := &reporter{Control: c, began: time.Now(), pending: make(map[slot]tallies), due: make(map[string]time.Time)}
+	r := &reporter{Control: c, began: time.Now(), pending: make(map[slot]tallies), due: make(map[string]time.Time), pausedUpTo: make(map[string]string)}
 	if consumes {
 		host, _ := os.Hostname()
 		r.worker = Worker{ID: rand.Text()[:12], Host: host, PID: os.Getpid(), Version: cmp.Or(c.reports.version, buildVersion()), State: WorkerLive}
@@ -248,7 +249,8 @@ func (r *reporter) collect(at time.Time) (open []*queueGate) {
 		t := g.activity.take()
 		t.LongRun = g.member.Watch.HasLongRun()
 		t.Saturated = g.member.Watch.IsSaturated()
-		if len(t.Types) > 0 || t.LongRun || t.Saturated {
+		t.PauseHolds = g.pauseHolds()
+		if len(t.Types) > 0 || t.LongRun || t.Saturated || t.PauseHolds {
 			r.record(at, g.member.Queue, t)
 		}
 	}

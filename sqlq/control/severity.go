@@ -24,9 +24,9 @@ func (e *evidence) severityOf(kind settle.SymptomKind, now time.Time) settle.Sev
 	case symptom.NoWorkers:
 		return urgentIf(!e.paused() && e.abandoned(now))
 	case symptom.Stalled:
-		return urgentIf(!e.paused())
+		return urgentIf(!e.paused() && !e.mayWaitForKeyPause())
 	case symptom.Growing: // otherwise the item of the cause decides
-		return urgentIf(len(e.live) > 0 && !e.paused() && !e.shared.hasPause())
+		return urgentIf(len(e.live) > 0 && !e.paused() && !e.mayWaitForKeyPause())
 	case symptom.DeadLetters:
 		dead := min(e.Recent.DeadLettered, int64(e.counted)) // counted falls after a redrive
 		return urgentIf(dead >= manyDeadLetters && dead > e.Recent.Completed+e.Recent.Dropped)
@@ -49,6 +49,13 @@ func (e *evidence) patience() time.Duration { return cmp.Or(e.after, symptom.Def
 // paused reports whether the queue is paused in every process.
 func (e *evidence) paused() bool {
 	return e.shared.Paused || len(e.live) > 0 && !slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return !q.Paused })
+}
+
+// mayWaitForKeyPause reports whether a paused key may explain the backlog. A worker reports a paused key as a
+// limit once it has received one of its messages. Without reports, it suffices that a worker has ever obeyed pauses.
+func (e *evidence) mayWaitForKeyPause() bool {
+	isHeld := slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited })
+	return len(e.shared.KeyPauses) > 0 && (isHeld || len(e.live) == 0 && e.shared.Known)
 }
 
 // abandoned reports whether a queue without workers has waited longer than a restart or an autoscaler

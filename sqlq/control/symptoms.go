@@ -164,6 +164,8 @@ func (g *queueGate) inform(slots []slot, steps []tallies) {
 	skew := time.Duration(g.control.store.skew.Load())
 	peers := symptom.Peers{Known: true, Completed: make(map[string]time.Time)}
 	var depth symptom.Depth
+	var rest *unpaused
+	pauseHolds := g.pauseHolds()
 	for i, step := range steps {
 		t := step[g.member.Queue]
 		if t == nil {
@@ -171,6 +173,7 @@ func (g *queueGate) inform(slots []slot, steps []tallies) {
 		}
 		peers.Active = peers.Active || len(t.Types) > 0
 		peers.LongRun = peers.LongRun || t.LongRun
+		pauseHolds = pauseHolds || t.PauseHolds
 		for name, counts := range t.Types {
 			if counts.Completed > 0 {
 				peers.Completed[name] = slots[i].start().Add(-skew - reportEvery)
@@ -179,17 +182,14 @@ func (g *queueGate) inform(slots []slot, steps []tallies) {
 		if !t.Last.At.IsZero() {
 			depth = t.Last.depth()
 			depth.At = depth.At.Add(-skew)
+			rest = t.Last.Unpaused
 		}
 	}
 	g.mu.Lock()
 	for _, l := range g.rules.limits {
 		peers.Interval = max(peers.Interval, symptom.Interval(l.Rate, g.member.Batch))
 	}
-	// No reading says how many due messages are paused, so a backlog that stands still shows no stall.
-	if len(g.paused) > 0 {
-		depth.Due = 0
-		peers.Active = true
-	}
+	g.discountPauses(&depth, &peers, rest, pauseHolds)
 	g.mu.Unlock()
 	g.member.Watch.Observe(depth, peers)
 }

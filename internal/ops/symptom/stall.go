@@ -52,6 +52,8 @@ type Peers struct {
 	LongRun   bool                 // see [Queue.HasLongRun]
 	Completed map[string]time.Time // by type, a time after which a message has completed
 	Interval  time.Duration        // between two calls at the slowest shared rate limit
+	// OnlyPauses reports that the queue has paused keys but no shared limit, and that Depth omits their messages.
+	OnlyPauses bool
 }
 
 // Observe stores the latest facts from outside the process. It ignores a Depth that is not new.
@@ -181,13 +183,16 @@ func (q *Queue) couldTakeOldest(s *State, d Depth) bool {
 	switch {
 	case d.Age == nil, d.Due >= CountLimit: // it may be moving unseen
 		return false
-	case !s.Open, s.Limited, len(s.Calls) == s.Workers, s.InFlight >= s.Workers*s.Batch:
+	case !s.Open, q.isLimited(s), len(s.Calls) == s.Workers, s.InFlight >= s.Workers*s.Batch:
 		return false
 	case s.Ordered, d.Inexact:
 		return !q.anyRun(isLong) && !q.othersMayRun(s, d)
 	}
 	return true
 }
+
+// isLimited reports whether a limit delays the due messages. State.Limited is also set by a paused key.
+func (q *Queue) isLimited(s *State) bool { return s.Limited && (!q.peers.OnlyPauses || s.Interval > 0) }
 
 // othersMayRun reports whether another process may be running a long job.
 func (q *Queue) othersMayRun(s *State, d Depth) bool {
@@ -208,7 +213,7 @@ func (q *Queue) explain(s *State) string {
 		return "Handlers hang."
 	case len(s.Calls) > 0:
 		return "The running handlers do not return. If they may take this long, set Attention.LongestRun."
-	case s.Limited:
+	case q.isLimited(s):
 		return "A limit admits nothing, although no handler runs."
 	case s.Held > 0:
 		return fmt.Sprintf("Messages that wait in memory for a retry: %d.", s.Held)
