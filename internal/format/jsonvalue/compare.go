@@ -2,6 +2,7 @@ package jsonvalue
 
 import (
 	"bytes"
+	"encoding"
 	"encoding/json"
 	"fmt"
 	"reflect"
@@ -20,6 +21,8 @@ const (
 	overridden  = "is encoded by the AppendText method of an embedded field, instead of its MarshalText; implement AppendText too"
 	ambiguous   = "has a time whose zone offset is not in whole minutes, and another value with the same text; convert the time with UTC"
 	endless     = "is nested too deeply to be checked; tag the fields that its own JSON methods omit `json:\"-\"`"
+	noAddress   = "has an encoding method with a pointer receiver, which JSON does not call in a map or an interface value; use a pointer"
+	keyMethod   = "has a MarshalText method with a pointer receiver, which JSON does not call for a key; use a value receiver"
 	changed     = "is different after decoding; implement both json.Marshaler and json.Unmarshaler, also for a struct that embeds a type with these methods"
 )
 
@@ -46,6 +49,8 @@ type checker struct {
 	restored    bool // the JSON will be decoded into the same type
 	asFloats    bool // it is inside an interface value, so its numbers will be decoded as float64
 	decoded     bool // it is inside a type with its own decoder, which may normalize values
+	encoded     bool // it is inside a type with its own encoder, which may use other methods
+	untyped     bool // it is inside an interface value, so its reader does not know its type
 	numbersOnly bool // it was decoded, so only its json.Number values matter
 
 	depth int // of the recursion
@@ -67,6 +72,9 @@ func (c checker) compare(v, after reflect.Value) *loss {
 	if s.twoTexts && !c.numbersOnly && !v.IsZero() && textsDiffer(v) {
 		return &loss{reason: overridden}
 	}
+	if s.bypassed && c.needsAddress(v) {
+		return &loss{reason: noAddress}
+	}
 	if (s.borrows || s.open) && !after.IsValid() && !c.numbersOnly {
 		if decoded := reflect.New(v.Type()); json.Unmarshal(encode(v), decoded.Interface()) == nil {
 			after = decoded.Elem()
@@ -82,6 +90,7 @@ func (c checker) compare(v, after reflect.Value) *loss {
 		return nil
 	}
 	c.decoded = c.decoded || s.decodes
+	c.encoded = c.encoded || s.encodes
 	c.asFloats = c.asFloats && !s.encodes
 	switch v.Kind() {
 	case reflect.Struct:
@@ -99,6 +108,25 @@ func (c checker) compare(v, after reflect.Value) *loss {
 		return &loss{reason: changed}
 	}
 	return nil
+}
+
+// needsAddress reports whether the JSON of v, whose own encoder was not called, is useless to its reader. That is so
+// if the type's decoder rejects or misreads it. In an interface value, the plain JSON is enough unless it is empty.
+func (c checker) needsAddress(v reflect.Value) bool {
+	if c.numbersOnly || c.encoded || !v.CanInterface() {
+		return false
+	}
+	addressable := reflect.New(v.Type()).Elem()
+	addressable.Set(v)
+	plain, own := encode(v), encode(addressable)
+	switch {
+	case bytes.Equal(plain, own):
+		return false
+	case c.untyped:
+		return string(plain) == "{}"
+	}
+	decoded := reflect.New(v.Type())
+	return json.Unmarshal(plain, decoded.Interface()) != nil || !bytes.Equal(encode(decoded.Elem()), own)
 }
 
 // compareTarget is compare for a pointer or an interface value.
@@ -119,6 +147,7 @@ func (c checker) compareTarget(v, after reflect.Value) *loss {
 	if isInterface && (!after.IsValid() || after.Type() != v.Type()) {
 		// A custom decoder may keep numbers exact.
 		c.asFloats = c.restored && (!c.decoded || after.Kind() == reflect.Float64)
+		c.untyped = true
 		after = reflect.Value{}
 	}
 	return c.compare(v, after)
@@ -139,6 +168,7 @@ func (c checker) compareFields(s *shape, v, after reflect.Value) *loss {
 		}
 		inner := c
 		inner.asFloats = c.asFloats && !f.quoted
+		inner.encoded = c.encoded || f.sparse && value.IsZero() // no method is needed to omit it
 		if f.omitted == "" {
 			if l := inner.compare(value, restored); l != nil {
 				return l.in("." + f.goName)
@@ -186,6 +216,10 @@ func (c checker) compareEntries(v, after reflect.Value) *loss {
 		}
 		if key.Kind() == reflect.String && !utf8.ValidString(key.String()) {
 			return &loss{"[key]", notUTF8}
+		}
+		decodesKey := reflect.PointerTo(key.Type()).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
+		if decodesKey && shapeOf(site{Type: key.Type()}).bypassed && c.needsAddress(key) {
+			return &loss{"[key]", keyMethod}
 		}
 		var restored reflect.Value
 		if after.IsValid() {

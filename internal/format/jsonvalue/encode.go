@@ -69,6 +69,7 @@ func marshalAsIs(value any, into reflect.Type) ([]byte, error) {
 	if c.restored && into.Kind() == reflect.Interface {
 		risk = uncertain
 		c.asFloats = true
+		c.untyped = true
 	}
 	if risk == none && !bytes.Contains(encoded, []byte("\ufffd")) { // the replacement of invalid UTF-8
 		return encoded, nil

@@ -34,6 +34,8 @@ type shape struct {
 	borrows bool
 	// twoTexts reports that an AppendText method, which may belong to an embedded field, replaces MarshalText.
 	twoTexts bool
+	// bypassed reports that the type has methods for both directions, but its encoder needs an address.
+	bypassed bool
 	// open reports that a map adds its keys to the fields, whose names they may repeat.
 	open   bool
 	fields []field
@@ -50,6 +52,7 @@ type field struct {
 	name    string // in JSON
 	tagged  bool   // the name is from a tag
 	quoted  bool   // a number is encoded as a string
+	sparse  bool   // JSON omits its zero value
 	behind  bool   // it is behind a pointer that decoding cannot set
 	embeds  bool   // it has the embed option
 	formats bool   // it has the format option
@@ -118,6 +121,7 @@ func shapeOf(at site) *shape {
 	if at.Kind() != reflect.Pointer && at.Kind() != reflect.Interface { // the value inside has the methods
 		s.encodes = HasEncoder(at.Type) || at.addressable && HasEncoder(reflect.PointerTo(at.Type))
 		s.decodes = HasDecoder(at.Type)
+		s.bypassed = s.decodes && !s.encodes && HasEncoder(reflect.PointerTo(at.Type))
 	}
 	if at.Kind() == reflect.Struct {
 		s.borrows = s.encodes && borrows(at.Type)
@@ -184,6 +188,7 @@ func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
 			site: site{f.Type, at.addressable}, index: f.Index, goName: f.Name, name: cmp.Or(name, f.Name), tagged: name != "",
 			quoted: slices.Contains(options, "string"), embeds: slices.Contains(options, "embed"),
 			formats: slices.ContainsFunc(options, isFormat), misread: name != written,
+			sparse: slices.Contains(options, "omitzero") || slices.Contains(options, "omitempty") && f.Type.Kind() != reflect.Struct,
 		}
 		inner := own.site
 		if inner.Kind() == reflect.Pointer {
