@@ -56,6 +56,9 @@ func (t *txSource) Open(ctx context.Context, r settle.Registration) (settle.Cons
 	if err := t.Check(r); err != nil {
 		return nil, err
 	}
+	if err := t.db.Isolation.Check(ctx); err != nil {
+		return nil, t.db.Dialect.Explain(t.name, err)
+	}
 	if r.Timeout > 0 {
 		r.Timeout = max(r.Timeout, r.JobTimeout) // the server's time limits must allow the longest transaction
 	}

@@ -182,6 +182,9 @@ func (b *Box[T]) ready(ctx context.Context, r settle.Registration, queue settle.
 	if err != nil {
 		return nil, err
 	}
+	if err := b.db.Isolation.Check(ctx); err != nil {
+		return nil, b.db.Dialect.Explain(b.store.Source, err)
+	}
 	longest := r.Timeout
 	if longest > 0 {
 		longest = max(longest, r.JobTimeout)

@@ -40,9 +40,9 @@
 //
 //	CONCAT('settle:', SHA2('DATABASE/key/NAME', 224))
 //
-// Transactions run at READ COMMITTED, whatever the server's default. One that ends in a
-// deadlock (error 1213) is retried. Consumers wait one second for a row lock, then settle the other
-// rows and retry the locked row later.
+// Transactions run at READ COMMITTED, whatever the server's default; see [Options].AllowReadCommitted.
+// One that ends in a deadlock (error 1213) is retried. Consumers wait one second for a row lock, then
+// settle the other rows and retry the locked row later.
 //
 // # Column types
 //
@@ -133,6 +133,10 @@ type Options struct {
 	// its caller's context. Set it if sessions are set up from that context, for example with a
 	// tenant. After [Wrap], each call then also looks up a table that has no Schema.
 	IsolateCallers bool
+	// AllowReadCommitted declares that transactional handlers, inbox handlers, job.StepTx and job.LoopTx
+	// are correct at READ COMMITTED, at which they always run. Without it, they fail with a
+	// [*settle.ConfigError] if the session's default level is SERIALIZABLE.
+	AllowReadCommitted bool
 	// Logger receives the warnings of calls outside a runtime, such as that a table needs slower
 	// inserts or ignores priorities. The default is [slog.Default].
 	Logger *slog.Logger
@@ -307,6 +311,14 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, databaseName string) {
 	if d.pool != claims {
 		lent.line = newLine(d.pool)
 	}
+	var isolation *database.Isolation
+	if !o.AllowReadCommitted {
+		// REPEATABLE READ is accepted, because it is the default of every server, and so nobody's choice.
+		isolation = &database.Isolation{
+			Source: "mysql", Setting: "transaction_isolation", Query: "SELECT /*!80001 @@transaction_isolation */ /*M! @@tx_isolation */",
+			Stricter: []string{"serializable"}, Pool: lent, Once: !o.IsolateCallers,
+		}
+	}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
 		at.Dialect = dialect{database: databaseName}
 		at.DB = p
@@ -316,6 +328,7 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, databaseName string) {
 		at.Home = databaseName
 		at.OnError = d.failover.observe
 		at.SessionsVary = o.IsolateCallers
+		at.Isolation = isolation
 		at.Logger = o.Logger
 		p.owner = at
 		p.failover = &d.failover
@@ -341,7 +354,7 @@ func (d *DB) Database() *engine.Database { return &d.db }
 // HandlerTx begins a READ COMMITTED transaction on [DB.SQL] and runs the given steps in it. It is
 // for packages built on sqlq, such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	return consume.Lend[*sql.Tx](ctx, d.tx.DB, func(err error) bool { return errors.Is(err, errTxEnded) }, first...)
+	return consume.Lend[*sql.Tx](ctx, d.tx.DB, d.tx.Isolation, func(err error) bool { return errors.Is(err, errTxEnded) }, first...)
 }
 
 // HandlerRoom returns the connection budget of the pool that [DB.HandlerTx] uses.

@@ -70,7 +70,7 @@ func (d *DB) WithSQLTx() SQLHandlers { return SQLHandlers{d} }
 
 // HandlerTx is [DB.HandlerTx] for a database/sql transaction.
 func (d SQLHandlers) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	return beginHandlerTx[*sql.Tx](ctx, d.lendingPool(pool{p: d.appPool, failover: d.failover}), first)
+	return beginHandlerTx[*sql.Tx](ctx, d.lendingPool(pool{p: d.appPool, failover: d.failover}), d.db.Isolation, first)
 }
 
 func isTxEnded(err error) bool { return errors.Is(err, errTxEnded) }

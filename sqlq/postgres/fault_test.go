@@ -118,7 +118,7 @@ func TestFault_SerializableByDefault(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
-		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "default_transaction_isolation", "serializable"), Options{}).Queue(q.Table())
+		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "default_transaction_isolation", "serializable"), Options{AllowReadCommitted: true}).Queue(q.Table())
 		consumeUnderFault(t, db, theirs, 400, func(done func() int) {
 			for done() < 300 { // this transaction may fail to serialize, but the consumer's must not
 				tx, err := db.Pool().BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.Serializable})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -38,9 +39,9 @@ func (dialect) SwitchRole() string {
 }
 
 // beginHandlerTx begins a durable transaction for a job's step or an inbox's handler.
-func beginHandlerTx[T any](ctx context.Context, on driver.DB, first []driver.Step) (engine.HandlerTx[T], error) {
+func beginHandlerTx[T any](ctx context.Context, on driver.DB, level *database.Isolation, first []driver.Step) (engine.HandlerTx[T], error) {
 	save := []driver.Step{{SQL: "SELECT " + saveRole}}
-	begun, err := consume.Lend[T](ctx, on, isTxEnded, slices.Concat(durable, first, save)...)
+	begun, err := consume.Lend[T](ctx, on, level, isTxEnded, slices.Concat(durable, first, save)...)
 	if err == nil {
 		begun.Exec.(*tx).commitsAsHandler = true
 	}

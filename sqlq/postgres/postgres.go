@@ -51,9 +51,9 @@
 //
 // # Durability and failover
 //
-// Statements run at READ COMMITTED, whatever the session's default. Publish waits for the disk even
-// if synchronous_commit is off. With that setting, a server crash can undo the latest acks, and
-// those messages are redelivered. Your own transactions keep their own settings.
+// Statements run at READ COMMITTED, whatever the session's default; see [Options].AllowReadCommitted.
+// Publish waits for the disk even if synchronous_commit is off. With that setting, a server crash can
+// undo the latest acks, and those messages are redelivered. Your own transactions keep their own settings.
 //
 // When a session turns out to be read-only, the pools reconnect, so that they follow a failover.
 // The pools of [Open] also leave a server that stops responding, once another host accepts writes.
@@ -129,6 +129,10 @@ type Options struct {
 	// tenant. After [Wrap], each call then also looks up a table that has no Schema. A pool with
 	// PrepareConn or BeforeAcquire implies it.
 	IsolateCallers bool
+	// AllowReadCommitted declares that transactional handlers, inbox handlers, job.StepTx and job.LoopTx
+	// are correct at READ COMMITTED, at which they always run. Without it, they fail with a
+	// [*settle.ConfigError] if the session's default level is REPEATABLE READ or SERIALIZABLE.
+	AllowReadCommitted bool
 	// Logger receives the warnings of calls outside a runtime, such as that a table needs slower
 	// inserts or ignores priorities. The default is [slog.Default].
 	Logger *slog.Logger
@@ -309,6 +313,12 @@ func (d *DB) setUp(o Options) {
 		Room:    roomOf(d.pool),
 		Shared:  func(context.Context) (*database.Shared, error) { return d.shared, nil },
 	}
+	if !o.AllowReadCommitted {
+		d.db.Isolation = &database.Isolation{
+			Source: "postgres", Setting: "default_transaction_isolation", Query: defaultIsolation,
+			Stricter: []string{"repeatable read", "serializable"}, Pool: d.db.DB,
+		}
+	}
 	if o.Notify {
 		d.notifier = newNotifier(d.pool, d.shared, o)
 		d.shared.Bell = d.notifier
@@ -351,7 +361,7 @@ func (d *DB) Database() *engine.Database { return &d.db }
 // HandlerTx begins a READ COMMITTED transaction on [DB.Pool] and runs the given steps in it. Its
 // commit waits for the disk. It is for packages built on sqlq, such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[pgx.Tx], error) {
-	return beginHandlerTx[pgx.Tx](ctx, &pool{p: d.appPool, failover: d.failover}, first)
+	return beginHandlerTx[pgx.Tx](ctx, &pool{p: d.appPool, failover: d.failover}, d.db.Isolation, first)
 }
 
 // HandlerRoom returns the connection budget of the pool that [DB.HandlerTx] uses.

@@ -40,6 +40,9 @@ const (
 	// keepDurable pins synchronous_commit for the session unless it is off, so that a later reload
 	// of the server's configuration cannot turn it off.
 	keepDurable = "SELECT set_config('synchronous_commit', current_setting('synchronous_commit'), false) WHERE current_setting('synchronous_commit') <> 'off'"
+	// saveIsolation records the default level that tuning replaces. defaultIsolation selects that level on any session.
+	saveIsolation    = "SELECT set_config('settle.isolation', current_setting('default_transaction_isolation'), false)"
+	defaultIsolation = "SELECT coalesce(nullif(current_setting('settle.isolation', true), ''), current_setting('default_transaction_isolation'))"
 )
 
 // tuneSession tunes a new connection of the package's own pool. It skips connections through a
@@ -50,7 +53,7 @@ func tuneSession(ctx context.Context, c *pgx.Conn) error {
 		return err
 	}
 	results, err := c.PgConn().Exec(ctx, "SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off; SET jit = off; "+
-		"SET default_transaction_isolation = 'read committed'; "+keepDurable).ReadAll()
+		saveIsolation+"; SET default_transaction_isolation = 'read committed'; "+keepDurable).ReadAll()
 	if err != nil {
 		return err
 	}

@@ -334,12 +334,12 @@ func TestHandleTx_ExhaustedDeliveryClosesTransaction(t *testing.T) {
 	})
 }
 
-// Handler transactions are READ COMMITTED, regardless of the database's default.
+// With AllowReadCommitted, handler transactions are READ COMMITTED, regardless of the database's default.
 func TestTransactionsAreReadCommitted(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		h := newHome(t, "postgres")
-		db := openURL(t, withParam(h.url, "default_transaction_isolation", "serializable"), Options{})
+		db := openURL(t, withParam(h.url, "default_transaction_isolation", "serializable"), Options{AllowReadCommitted: true})
 		levels := make(chan string, 1)
 		for i, f := range forms() {
 			q := newQueue(t, db, sqltest.In(sqlq.Standard(fmt.Sprint("jobs", i), "main"), f))

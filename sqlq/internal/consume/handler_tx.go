@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -79,14 +80,18 @@ const lentTxTimeout = 15 * time.Second
 // with concurrent writers. The steps in first run before the handler. The caller must call Commit
 // or Rollback, which work even after ctx has ended. ended reports whether an error means that the
 // handler ended the transaction itself.
-func Lend[T any](ctx context.Context, on driver.DB, ended func(error) bool, first ...driver.Step) (HandlerTx[T], error) {
+func Lend[T any](ctx context.Context, on driver.DB, level *database.Isolation, ended func(error) bool, first ...driver.Step) (HandlerTx[T], error) {
 	conn, err := on.Conn(ctx)
 	if err != nil {
 		return HandlerTx[T]{}, err
 	}
-	tx, err := conn.Begin(ctx, first...)
+	readLevel, checkLevel := level.Steps()
+	tx, err := conn.Begin(ctx, slices.Concat(first, readLevel)...)
 	if err != nil {
 		return HandlerTx[T]{}, errors.Join(err, conn.Close())
+	}
+	if err := checkLevel(); err != nil {
+		return HandlerTx[T]{}, errors.Join(err, tx.Rollback(ctx), conn.Close())
 	}
 	native, ok := tx.Native().(T)
 	if !ok {

@@ -49,6 +49,8 @@ type Database struct {
 	// SessionsVary is true if a session may be set up from its caller's context, for example with a
 	// tenant. Callers then share no transaction and, if Lent is true, no table binding.
 	SessionsVary bool
+	// Isolation checks the default isolation level before handlers get transactions. It may be nil.
+	Isolation *Isolation
 	// Logger reports what a table cannot do, such as a fast path. Nil means [slog.Default].
 	Logger *slog.Logger
 
