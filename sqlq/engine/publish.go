@@ -111,7 +111,9 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 // for which send has not set their own.
 func (q *Queue) publish(ctx context.Context, db Execer, msgs []settle.Message, want wantedIDs, send sendFunc) error {
 	return q.db.Through(ctx, q.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error {
-		return q.insert(ctx, db, msgs, want, send)
+		err := q.insert(ctx, db, msgs, want, send)
+		database.NoteQueued(ctx, msgs, err)
+		return err
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -32,8 +33,11 @@ const markTimeout = 10 * time.Second
 // queues of a fan-out still handle theirs, and so does the consumer of a new message with copied
 // headers. A delivery without a record id passes through.
 //
-// If the database is unavailable, the handler is called. A failed mark is logged and does not change
-// the outcome; the record is sent again later. So is the record of a message that arrives past
+// In a queue that allows one attempt, only the first copy to arrive is handled, and it ends the resends.
+// Such a message is snoozed while the database is unavailable.
+//
+// If the database is unavailable, any other handler is called. A failed mark is logged and does not
+// change the outcome; the record is sent again later. So is the record of a message that arrives past
 // MaxAttempts, because no middleware runs for it.
 //
 // An attempt fails with a [*settle.ConfigError], without calling the handler, if the receipts table is
@@ -52,6 +56,9 @@ func (b *Box) Middleware() settle.Middleware {
 			case screenFail:
 				b.log.report(slog.LevelError, "marking blocked by a configuration error", 1, id, err)
 				return settle.Retry(err)
+			case screenWait:
+				b.log.report(slog.LevelWarn, "mark lookup failed; snoozing a message with one attempt", 1, id, err)
+				return settle.Snooze(outagePause)
 			case screenPass:
 				return next(ctx, d)
 			case screenSkip:
@@ -131,6 +138,7 @@ const (
 	screenPass                  // only call the handler, because the record is another outbox's
 	screenSkip                  // ack a duplicate
 	screenFail                  // fail the attempt with the error
+	screenWait                  // snooze, because another copy may have used the only attempt
 )
 
 // screen looks up a delivery before its handler. It uses at most a quarter of the handler's remaining time.
@@ -145,6 +153,9 @@ func (b *Box) screen(ctx context.Context, id string, d *settle.Delivery) (screen
 	lookup, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	action, err := b.lookUpDelivery(lookup, id, d)
+	if err != nil && d.StartsOnce() && (lookup.Err() != nil || b.db.Unavailable(err)) {
+		return screenWait, err
+	}
 	if action != screenFail && err != nil && ctx.Err() == nil {
 		b.log.report(slog.LevelWarn, "mark lookup failed; calling the handler anyway", 1, id, err)
 	}
@@ -176,15 +187,17 @@ func (b *Box) lookUpDelivery(ctx context.Context, id string, d *settle.Delivery)
 	if done { // the mark may have been cleared since, to send the record again
 		done, _, err = b.lookUp(ctx, database.Primary(b.db), m)
 	}
-	if !done {
+	if done && m.receipts != nil {
+		all, own, failed := b.countReceipts(ctx, database.Primary(b.db), m)
+		done, err = all == 0 || own, b.explain("reading a record's receipts", failed)
+	}
+	switch {
+	case err != nil:
 		return screenMark, err
+	case done:
+		return screenSkip, nil
 	}
-	if m.receipts != nil {
-		if all, own, err := b.countReceipts(ctx, database.Primary(b.db), m); err != nil || all > 0 && !own {
-			return screenMark, b.explain("reading a record's receipts", err)
-		}
-	}
-	return screenSkip, nil
+	return b.screenStart(ctx, m, d)
 }
 
 // checkReceiptPrivileges runs the insert of a receipt on no rows, until that has succeeded once. Without the
@@ -245,6 +258,8 @@ func (b *Box) markNow(ctx context.Context, id string, d *settle.Delivery, end en
 		switch {
 		case err != nil:
 			return nil, err
+		case !found && d.As(new(sqlq.Row)): // its retention began when the queue table confirmed it
+			return nil, nil
 		case !found:
 			return nil, fmt.Errorf("%s: record %q not found: it was purged, or another outbox uses header %q", b.name, id, b.o.Header)
 		case done: // another copy marked it first

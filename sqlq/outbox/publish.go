@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/outbox/internal/dispatch"
 )
 
@@ -70,7 +71,8 @@ func (s *session) publish(ctx context.Context, records []*record) []*record {
 	added := make([]*dispatch.Record, len(records))
 	for i, r := range records {
 		r.entry = dispatch.Record{ID: r.idText, Key: r.message.Key, To: r.message.To, Size: r.size, Value: r}
-		r.oneAttempt = hook.HasOneAttempt(r.message.Type, r.message.Headers.Get)
+		// The headers are read before the publish, because the publisher may keep them.
+		r.entry.Once = hook.HasOneAttempt(r.message.Type, r.message.Headers.Get)
 		added[i] = &r.entry
 	}
 	var batch *dispatch.Batch
@@ -155,7 +157,8 @@ func (s *session) perform(ctx context.Context, call *dispatch.Call) {
 	// Records may wait for this call until it is late, and nothing else may change by then.
 	late := time.AfterFunc(dispatch.Patience, func() { s.change(ctx, false, func(*dispatch.Dispatcher, time.Time) {}) })
 	limited, done := detached(ctx, call.Timeout)
-	errs := s.callPublisher(limited, s.Publisher, msgs)
+	watched, isQueued := s.watchQueued(limited)
+	errs := s.callPublisher(watched, s.Publisher, msgs)
 	done()
 	late.Stop()
 	results := make([]dispatch.Result, len(errs))
@@ -174,9 +177,28 @@ func (s *session) perform(ctx context.Context, call *dispatch.Call) {
 		s.health.setSending(nil)
 	}
 	var outage time.Duration
-	s.change(ctx, true, func(d *dispatch.Dispatcher, now time.Time) { outage = d.Finish(call, results, now) })
+	s.change(ctx, true, func(d *dispatch.Dispatcher, now time.Time) {
+		for _, entry := range call.Records {
+			entry.Once = entry.Once || isQueued(entry.Value.(*record))
+		}
+		outage = d.Finish(call, results, now)
+	})
 	if outage > 0 && s.outageLogged.Swap(false) {
 		s.Box.o.Logger.Info("outbox: publishing recovered", "outbox", s.Box.name, "away", outage)
+	}
+}
+
+// watchQueued returns the context for one call of the publisher. After the call, isQueued reports whether a queue
+// table has stored a record that waits for its mark.
+func (s *session) watchQueued(ctx context.Context) (_ context.Context, isQueued func(*record) bool) {
+	type ids struct{ record, message string } // another message may have copied the headers
+	var queued sync.Map
+	if s.Done == OnMark {
+		ctx = database.WatchQueued(ctx, func(m *settle.Message) { queued.Store(ids{m.Headers.Get(s.Box.o.Header), m.ID}, true) })
+	}
+	return ctx, func(r *record) bool {
+		_, found := queued.Load(ids{r.idText, r.message.ID})
+		return found
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -83,6 +84,27 @@ func TestRelay_DeadLettersTheLastRecordsOfAnIdleOutbox(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A relay may repeat a confirmed record to find out whether the broker rejects all. That must not start a job again.
+func TestRelay_RepeatsNoJobWithOneAttemptToCheckTheBroker(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, _ := standard(t, newStore(t, inSQLite))
+		payout, err := singlePayout.Message("", job.To("emails"))
+		require.NoError(t, err)
+		bad := settle.Message{To: "emails", Type: "bad"}
+		db.record(t, box, payout, bad, bad)
+		emails := &fakePublisher{answer: func(m settle.Message) error {
+			if m.Type == "bad" {
+				return errPermission
+			}
+			return nil
+		}}
+		start(t, &outbox.Relay{Box: box, Publisher: twoQueues(emails, new(fakePublisher)), Done: outbox.OnConfirm, Lease: time.Second, PublishTimeout: time.Second})
+		time.Sleep(10 * time.Second)
+		assert.Len(t, emails.copies(), 1)
+	})
 }
 
 // Timeouts count against a record only after another record succeeds, even in a separate batch.

@@ -86,6 +86,10 @@ type receipts struct {
 	insert string // changes no row if the receipt exists or the record does not
 	counts string // selects the number of the record's receipts, and how many of them equal :receipt
 	any    string // selects a row if the record has a receipt, even outside the transaction's snapshot
+
+	// These are for the rows that match the pattern :copies; see [startRows].
+	restart     string // replaces the row with :receipt
+	otherCopies string // selects the number of rows other than :receipt
 }
 
 // receiptsIfAny returns the cached statements, or looks for the table. It returns nil if there is none.
@@ -102,8 +106,12 @@ func (b *Box) receiptsIfAny(ctx context.Context, ex driver.Execer, t *tables) (*
 	r := &receipts{ref: found.Ref()}
 	r.insert = d.InsertNew(fmt.Sprintf("INSERT INTO %s (record_id, receipt) SELECT :record, :receipt FROM %s AS t WHERE t.%s = %s",
 		r.ref, t.records.Ref(), t.records.Q(schema.RoleID), t.records.In(schema.RoleID, ":id")), "record_id", "receipt")
-	r.counts = fmt.Sprintf("SELECT count(*), count(CASE WHEN receipt = :receipt THEN 1 END) FROM %s WHERE record_id = :record", r.ref)
-	r.any = d.Latest(fmt.Sprintf("SELECT 1 FROM %s WHERE record_id = :record", r.ref))
+	const ofMarks = "record_id = :record AND receipt < '" + startPrefix + "'"
+	r.counts = fmt.Sprintf("SELECT count(*), count(CASE WHEN receipt = :receipt THEN 1 END) FROM %s WHERE %s", r.ref, ofMarks)
+	r.any = d.Latest(fmt.Sprintf("SELECT 1 FROM %s WHERE %s", r.ref, ofMarks))
+	const ofCopies = "record_id = :record AND receipt LIKE :copies"
+	r.restart = fmt.Sprintf("UPDATE %s SET receipt = :receipt WHERE %s", r.ref, ofCopies)
+	r.otherCopies = fmt.Sprintf("SELECT count(*) FROM %s WHERE %s AND receipt <> :receipt", r.ref, ofCopies)
 	t.receipts.Store(r)
 	return r, nil
 }

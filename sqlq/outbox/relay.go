@@ -19,7 +19,9 @@ type Done uint8
 
 const (
 	// OnMark finishes a record when a consumer marks it with [Box.Middleware] or [Box.MarkIn]. Until
-	// then it is resent after each pause.
+	// then it is resent after each pause, unless a queue table has stored it or its job allows one attempt.
+	// To recognize a queue table behind a custom publisher, the relay needs that publisher to pass on its
+	// context and Message.ID.
 	OnMark Done = iota + 1
 	// OnConfirm finishes a record when the broker confirms it. Use it unless the consumer marks
 	// records. Messages then have no record id header.

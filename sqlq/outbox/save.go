@@ -90,8 +90,8 @@ func (s *session) settle(ctx context.Context, records []*record) (refused, left 
 	return refused, left, failed
 }
 
-// confirm marks the records that finish without a consumer: confirmed ones with OnConfirm or with
-// one attempt, and expired ones. This must precede the ack of their side table rows. It returns records without
+// confirm marks the records that finish without a consumer: confirmed ones with OnConfirm or that
+// are sent once, and expired ones. This must precede the ack of their side table rows. It returns records without
 // those that moved to the unsavedQueue because both tables rejected the mark.
 func (s *session) confirm(ctx context.Context, records []*record) []*record {
 	var todo []*record
@@ -248,7 +248,7 @@ func (s *session) markRows(ctx context.Context, records []*record) (int64, error
 	return s.Box.store.Write(ctx, s.t.markRecords(s.Box.db.Dialect, s.Box.among(s.t.records, "", idsOf(records), args)), args)
 }
 
-// finishUnmarked ends the sends of records that have expired, or that allow one attempt and are confirmed.
+// finishUnmarked ends the sends of records that have expired, or that are sent once and are confirmed.
 // They get no mark, because a consumer would then skip the copy that the broker has.
 func (s *session) finishUnmarked(ctx context.Context, records []*record) (total int64, err error) {
 	byEnd := make(map[string][]*record)

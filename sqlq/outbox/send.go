@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -32,7 +33,6 @@ type record struct {
 	marked     bool
 	size       int64 // of its body, in bytes
 	message    settle.Message
-	oneAttempt bool  // of message; it is read before the publish, because the publisher may keep the headers
 	unreadable error // why it cannot be read
 
 	rejection error // of its mark, by the database
@@ -312,10 +312,14 @@ func (s *session) prepareMessage(r *record) {
 	delete(headers, legacyHeader)
 	delete(headers, digestHeader)
 	delete(headers, senderHeader)
+	delete(headers, sendHeader)
 	delete(headers, database.OutboxNameHeader)
 	if s.Done == OnMark { // with OnConfirm, a consumer would see the relay's mark and skip it
 		headers[s.Box.o.Header] = r.idText
 		headers[senderHeader] = r.idText + ":" + s.senderName
+		if r.d.Attempt > 1 {
+			headers[sendHeader] = strconv.Itoa(r.d.Attempt)
+		}
 		if s.Box.o.Header != DefaultHeader {
 			headers[database.OutboxNameHeader] = s.Box.o.Header
 		}

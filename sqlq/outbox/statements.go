@@ -71,6 +71,7 @@ func (t *tables) buildMarks(d schema.Dialect) {
 	}
 	t.mark[endedDropped] = []string{t.finishInSide(d, ":dropped", isSide(""))}
 	t.mark[endedDead] = []string{t.finishInSide(d, ":dead", isSide(""))}
+	t.stopResends = t.finishInSide(d, ":sent", isSide("")+andUnindexed(t.in(":waiting")))
 	done := []string{t.finishInSide(d, ":done", isSide(""))}
 	if t.marksInSide {
 		t.mark[endedDone] = done

@@ -29,7 +29,7 @@ const (
 	stateDead    = "dead"    // a consumer dead-lettered it; see the reason column
 	stateDropped = "dropped" // a consumer dropped it, which some brokers treat as a dead letter
 	stateExpired = "expired"
-	stateSent    = "sent" // with OnMark, the broker confirmed a job that allows one attempt
+	stateSent    = "sent" // with OnMark, a queue table has it, or it allows one attempt and has arrived
 )
 
 // stateParams lets every statement refer to a state as a parameter, such as :waiting.
@@ -89,6 +89,8 @@ type tables struct {
 	sideMark  []string        // the fallback if the records table rejects a mark, or nil
 	exists    string          // selects a row if the record exists
 	orphan    string          // deletes the side table row of a missing record
+
+	stopResends string // changes the state waiting to sent
 
 	receipts atomic.Pointer[receipts] // nil until the table was found; see [Box.receiptsIfAny]
 	mayMark  atomic.Bool              // see [Box.checkReceiptPrivileges]

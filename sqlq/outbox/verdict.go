@@ -50,7 +50,8 @@ func (s *session) conclude(finished []*dispatch.Record) []*record {
 		case dispatch.Sent:
 			r.verdict = settle.Verdict{Action: settle.ActionAck}
 			// A job with one attempt is not resent, because a copy that waits behind a backlog would start it again.
-			if s.Done == OnMark && !r.oneAttempt {
+			// Nor is a job in a queue table, which loses nothing. Each copy there would be a job with its own steps.
+			if s.Done == OnMark && !entry.Once {
 				r.verdict = settle.Verdict{Action: settle.ActionRetry, Delay: s.pause(r.d.Attempt)}
 			}
 		case dispatch.DeadLetter:

@@ -2,6 +2,7 @@ package database
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"sync"
 
@@ -34,6 +35,27 @@ type Outbox struct {
 	// SearchForErasure finds the records that match a filter, in tx unless that is nil. finish erases those that
 	// were finished. It fails if one of the others has not been erased in the meantime.
 	SearchForErasure func(ctx context.Context, tx driver.Execer, f sqlq.JobFilter) (finish func(context.Context) error, err error)
+}
+
+type queuedKey struct{}
+
+// WatchQueued returns a context under which each queue table calls queued for the messages that it holds after a
+// publish. A relay thus recognizes a table behind a custom publisher. The calls may be concurrent.
+func WatchQueued(ctx context.Context, queued func(*settle.Message)) context.Context {
+	return context.WithValue(ctx, queuedKey{}, queued)
+}
+
+// NoteQueued passes the result of a queue table's publish to the function of [WatchQueued], if ctx has one.
+func NoteQueued(ctx context.Context, msgs []settle.Message, result error) {
+	queued, ok := ctx.Value(queuedKey{}).(func(*settle.Message))
+	if !ok {
+		return
+	}
+	for i, err := range settle.PublishErrors(result, len(msgs)) {
+		if err == nil || errors.Is(err, settle.ErrDuplicate) {
+			queued(&msgs[i])
+		}
+	}
 }
 
 type outboxes struct{ sync.Map }

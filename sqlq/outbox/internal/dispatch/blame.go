@@ -276,7 +276,7 @@ func (d *Dispatcher) resendConfirmed(b *Batch, now time.Time) bool {
 	unexplained := false
 	for _, r := range b.finished {
 		switch v := r.Verdict; {
-		case v.Action == Sent:
+		case v.Action == Sent && !r.Once:
 			last = r
 		case v.Action == Defer && v.Kind == Rejected:
 			unexplained = unexplained || !d.hasWitness(d.destinationOf(r.To), now)

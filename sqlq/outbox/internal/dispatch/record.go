@@ -73,6 +73,7 @@ type Record struct {
 	Size        int64 // of its body
 	Value       any   // the caller's data
 	Verdict     Verdict
+	Once        bool // it must not be published again after its confirm
 	Copy        bool // it repeats a confirmed record that its lane still holds, and gets no verdict
 
 	repeated bool         // it was published again after a lost confirm
