@@ -78,6 +78,7 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 	}
 	// a.Control needs the runtime, whose UI needs the batches, so they read the same table through another value.
 	a.batches = newBatchService(jobs, c.Batches, control.New(db, control.Options{Schema: c.Control.Schema, Table: c.Control.Table}))
+	a.batches.sweep = a.sweepSteps
 
 	c.UI.Tables = append(slices.Clip(c.UI.Tables), jobs)
 	c.UI.Schedulers = append(slices.Clip(c.UI.Schedulers), a.Scheduler)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -39,6 +40,8 @@ type batchService struct {
 	options  batch.Options
 	used     context.Context // ends when the app uses batches
 	markUsed context.CancelFunc
+	// sweep deletes the steps of deleted jobs until its context ends. Only a table with batches can have such steps.
+	sweep func(context.Context)
 }
 
 func newBatchService(jobs batch.Queue, o batch.Options, ctl *control.Control) *batchService {
@@ -55,6 +58,11 @@ func newBatchService(jobs batch.Queue, o batch.Options, ctl *control.Control) *b
 
 // Serve implements settle.Service. Missing tables stop the app only if it has used batches before Run.
 func (s *batchService) Serve(ctx context.Context, report func(error)) error {
+	var sweeping sync.WaitGroup
+	defer sweeping.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	sweeping.Go(func() { s.sweep(ctx) })
 	if s.used.Err() != nil {
 		return s.Batches.Serve(ctx, report)
 	}

@@ -20,8 +20,8 @@ import (
 
 var migrateBackoff = settle.Backoff{Base: 100 * time.Millisecond, Max: 2 * time.Second}
 
-// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches, and those that
-// earlier calls of [App.ScheduleStore] and Router.Use need. more adds other tables, such as those of an
+// Migrate creates and upgrades the tables for jobs, steps, schedules, shared limits and batches, and those
+// that earlier calls of [App.ScheduleStore] and Router.Use need. more adds other tables, such as those of an
 // outbox or an inbox.
 //
 // Replicas may call Migrate concurrently and while others run. After an interruption, call it again. If
@@ -74,6 +74,10 @@ func (a *App[Q]) Migrations() []sqlq.Migrations {
 	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
 	if a.table.Batch != "" {
 		all = append(all, a.batches.Migrations())
+	}
+	// The table of steps joins the job table's set. A set of its own would renumber the tables that a program appends.
+	if a.table.Batch != "" && a.table.Steps != "" && all[0] != nil {
+		all[0] = slices.Concat(all[0], engine.StepRowsMigrations(engine.NewQueue(a.db.Database(), a.table)))
 	}
 	return all
 }

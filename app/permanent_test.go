@@ -25,11 +25,11 @@ func TestNames_ArePermanent(t *testing.T) {
 		tables []string
 	}{
 		"jobs": {
-			tables: []string{"jobs", "jobs_batches", "jobs_batch_parts", "schedules", "settle_control"},
+			tables: []string{"jobs", "jobs_steps", "jobs_batches", "jobs_batch_parts", "schedules", "settle_control"},
 		},
 		"tasks": {
 			config: app.Config{Table: sqlq.Jobs("tasks", "")},
-			tables: []string{"tasks", "tasks_batches", "tasks_batch_parts", "schedules", "settle_control"},
+			tables: []string{"tasks", "tasks_steps", "tasks_batches", "tasks_batch_parts", "schedules", "settle_control"},
 		},
 	} {
 		db := openSQLite(t)

@@ -38,15 +38,15 @@ func openMySQLAt(t *testing.T, dsn string) *mysql.DB {
 func TestTablePrefix_NamesEveryTable(t *testing.T) {
 	t.Parallel()
 	for want, c := range map[string]app.Config{
-		"jobs jobs_batch_parts jobs_batches schedules settle_control":           {},
-		"a_jobs a_jobs_batch_parts a_jobs_batches a_schedules a_settle_control": {TablePrefix: "a_"},
-		"b_limits b_schedules b_tasks b_tasks_batch_parts b_tasks_batches": {
+		"jobs jobs_batch_parts jobs_batches jobs_steps schedules settle_control":             {},
+		"a_jobs a_jobs_batch_parts a_jobs_batches a_jobs_steps a_schedules a_settle_control": {TablePrefix: "a_"},
+		"b_limits b_schedules b_tasks b_tasks_batch_parts b_tasks_batches b_tasks_steps": {
 			TablePrefix: "b_", Table: sqlq.Jobs("tasks", ""), Control: control.Options{Table: "limits"},
 		},
-		"c_limits c_schedules c_tasks c_tasks_batch_parts c_tasks_batches": {
+		"c_limits c_schedules c_tasks c_tasks_batch_parts c_tasks_batches c_tasks_steps": {
 			TablePrefix: "c_", Table: sqlq.Jobs("c_tasks", ""), Control: control.Options{Table: "c_limits"},
 		},
-		"settle_jobs settle_jobs_batch_parts settle_jobs_batches settle_schedules settle_settle_control": {TablePrefix: "settle_"},
+		"settle_jobs settle_jobs_batch_parts settle_jobs_batches settle_jobs_steps settle_schedules settle_settle_control": {TablePrefix: "settle_"},
 	} {
 		db := openSQLite(t)
 		migrated(t, db, c)
@@ -139,7 +139,7 @@ func testRenamedTables[Q app.Queue](t *testing.T, db app.DB[Q]) {
 	before, _ := migrated(t, db, app.Config{})
 	id, err := greet.Enqueue(t.Context(), before.EnqueueOnly("emails"), "ann")
 	require.NoError(t, err)
-	for _, table := range []string{"jobs", "jobs_batches", "jobs_batch_parts", "schedules", "settle_control"} {
+	for _, table := range []string{"jobs", "jobs_steps", "jobs_batches", "jobs_batch_parts", "schedules", "settle_control"} {
 		sqltest.Exec(t, db.Database(), "ALTER TABLE "+table+" RENAME TO billing_"+table)
 	}
 	after, log := migrated(t, db, app.Config{TablePrefix: "billing_"})
@@ -160,5 +160,5 @@ func TestTablePrefix_MigratesFromTenProcesses(t *testing.T) {
 	}
 	processes.Wait()
 	const tables = "SELECT count(*) FROM pg_tables WHERE schemaname = current_schema()"
-	assert.Equal(t, 10, sqltest.One[int](t, openPostgresAt(t, dsn).Database(), tables))
+	assert.Equal(t, 12, sqltest.One[int](t, openPostgresAt(t, dsn).Database(), tables))
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // This file deletes the old jobs of the queues in the app's table.
@@ -25,6 +26,17 @@ func retention(q Queue, s *settings) settle.Service {
 		r.Every = 10 * time.Minute // every replica purges every queue
 	}
 	return q.Retention(r)
+}
+
+// sweepSteps deletes the rows that deleted jobs have left in the table of steps, until ctx ends.
+func (a *App[Q]) sweepSteps(ctx context.Context) {
+	every := time.Minute
+	for _, age := range []time.Duration{a.keep.completed, a.keep.dead} {
+		if age > 0 {
+			every = min(every, max(age, time.Second))
+		}
+	}
+	engine.SweepStepRows(ctx, engine.NewQueue(a.db.Database(), a.table), every)
 }
 
 // appTable is what a [Base] needs of its app's table.

@@ -57,7 +57,6 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 	}
 	view.fact("Running", runningText(&j))
 	view.State = cmp.Or(cut(string(j.Final), excerptSize), view.State)
-	view.Record = h.sees.newRecord(&j)
 	view.fact("Attempts", attempts(j.Attempts, h.attemptLimits(ctx).of(q, j.Message.Type)))
 	view.fact("Snoozes", number(j.Snoozes))
 	if h.sees.UniqueKeys() {
@@ -65,6 +64,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 	}
 	view.Batches = h.batchFacts(q, &j)
 	view.Tree = h.newTree(r.Context(), q, &j, view.MayChange)
+	view.Record = h.sees.newRecord(&j, view.Tree.steps)
 	view.describe(at, string(j.Status), &j.Message, j.Cause)
 	view.time("Enqueued", j.Published)
 	view.time("Due", j.Due)

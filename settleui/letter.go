@@ -110,9 +110,9 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		view.describe(at, string(sqlq.JobDead), &l.Message, l.Cause)
 		view.time("Failed", l.At)
 		if j := deadJob(r.Context(), q, l.ID); j != nil {
-			view.Record = h.sees.newRecord(j)
 			view.Batches = h.batchFacts(q, j)
 			view.Tree = h.newTree(r.Context(), q, j, view.MayChange)
+			view.Record = h.sees.newRecord(j, view.Tree.steps)
 		}
 		if readOnly == nil && h.sees.All {
 			at.Edit = true

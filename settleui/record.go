@@ -39,7 +39,7 @@ type step struct {
 	State, Excerpt string
 }
 
-func (v visibility) newRecord(j *sqlq.Job) jobRecord {
+func (v visibility) newRecord(j *sqlq.Job, steps jobtree.Steps) jobRecord {
 	j = v.record(*j)
 	r := jobRecord{Progress: newProgress(j.Progress)}
 	if len(j.Result) > 0 {
@@ -54,10 +54,10 @@ func (v visibility) newRecord(j *sqlq.Job) jobRecord {
 		a.Note = escapeBidi(a.Note)
 		r.Attempts = append(r.Attempts, attempt{a, ended})
 	}
-	log, err := steplog.Parse(j.Steps)
-	r.StepsOmitted = max(len(log.Entries)-maxSteps, 0)
-	r.StepsErr = err
-	for _, e := range log.Entries[r.StepsOmitted:] {
+	first := max(len(steps.Entries)-maxSteps, 0)
+	r.StepsOmitted = steps.Omitted + first
+	r.StepsErr = steps.Err
+	for _, e := range steps.Entries[first:] {
 		e.Name = cut(e.Name, excerptSize)
 		excerpt := cut(string(display.Unescape(e.Value)), 4*excerptSize)
 		if excerpt != "" && jobtree.IsSignalEntry(e) && !v.signals() {

@@ -22,6 +22,7 @@ type tree struct {
 	Parent       pageLink // zero if there is none, or if its queue has no pages
 	Unnoticed    string   // the warning that the job's batch has finished
 	Err          string
+	steps        jobtree.Steps
 
 	Form   string // the address that takes the forms
 	Ticket ticket
@@ -69,7 +70,7 @@ func (h *handler) newTree(ctx context.Context, q queue, j *sqlq.Job, mayChange b
 		r.Shared = h.readShared(ctx)
 	}
 	read, err := r.Read(ctx, h.sees.record(*j))
-	t := tree{CallsOmitted: read.CallsOmitted, Form: address{Source: q.Key, Job: j.ID}.String(), Ticket: newTicket()}
+	t := tree{steps: read.Steps, CallsOmitted: read.CallsOmitted, Form: address{Source: q.Key, Job: j.ID}.String(), Ticket: newTicket()}
 	if err != nil {
 		t.Err = h.sees.cause(cut(err.Error(), causeSize))
 	}

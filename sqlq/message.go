@@ -84,7 +84,8 @@ type Info struct {
 	History []Attempt
 	// Result is the result that the handler stored with its ack, or nil.
 	Result json.RawMessage
-	// Steps is the stored state of the job's durable steps, or nil.
+	// Steps is the job's Steps column, or nil. The finished steps of a long workflow are not in it, but
+	// in the table NAME_steps.
 	Steps json.RawMessage
 }
 

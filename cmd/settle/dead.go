@@ -220,15 +220,15 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 	switch {
 	case s.json:
 		out := letterOf(l)
-		out.jobRecord = recordOf(job)
 		out.jobTree = s.readTree(ctx, srv, job)
+		out.jobRecord = recordOf(job, out.jobTree.Steps)
 		return s.printJSON(out)
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(l.Message.Body)
 		return err
 	}
 	tree := s.readTree(ctx, srv, job)
-	return s.show(&l.Message, recordText(job)+s.childrenText(&tree), [][2]string{
+	return s.show(&l.Message, recordText(job, tree.Steps)+s.childrenText(&tree), [][2]string{
 		{"id", l.ID},
 		{"cause", l.Cause},
 		{"failed at", formatTime(l.At)},

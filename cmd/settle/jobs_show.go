@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -25,18 +26,18 @@ func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job, que
 		}
 		job = &whole
 	}
-	return s.printJSON(jobJSON(q, job, queue))
+	return s.printJSON(jobJSON(q, job, jobtree.Reader{Jobs: q.Browser}.Steps(ctx, job), queue))
 }
 
 // jobJSON returns the JSON form of a job. queue is empty unless the output has several queues.
-func jobJSON(q *jobQueue, job *sqlq.Job, queue string) *letter {
+func jobJSON(q *jobQueue, job *sqlq.Job, steps jobtree.Steps, queue string) *letter {
 	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
 	out.Job = job.ID
 	out.From = queue
 	out.MaxAttempts = q.maxAttempts(job)
 	out.State = job.Status
 	out.UniqueKey = job.UniqueKey
-	out.jobRecord = recordOf(job)
+	out.jobRecord = recordOf(job, steps)
 	out.Enqueued = utc(job.Published)
 	out.LeasedUntil = utc(job.LeasedUntil)
 	out.Completed = utc(job.Processed)
@@ -73,8 +74,9 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case s.json:
-		out := jobJSON(q, &job, "")
-		out.jobTree = s.readTree(ctx, q.sqlBackend, &job)
+		tree := s.readTree(ctx, q.sqlBackend, &job)
+		out := jobJSON(q, &job, tree.Steps, "")
+		out.jobTree = tree
 		return s.printJSON(out)
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(job.Message.Body)
@@ -89,7 +91,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		cause = causeID(job.Cause)
 	}
 	tree := s.readTree(ctx, q.sqlBackend, &job)
-	return s.show(&job.Message, recordText(&job)+s.childrenText(&tree), slices.Concat([][2]string{{"id", job.ID}, {"state", stateText(&job)}}, tree.fields(), [][2]string{
+	return s.show(&job.Message, recordText(&job, tree.Steps)+s.childrenText(&tree), slices.Concat([][2]string{{"id", job.ID}, {"state", stateText(&job)}}, tree.fields(), [][2]string{
 		{"progress", progressText(job.Progress)},
 		{"attempts", fmt.Sprint(q.attempts(&job))},
 		{"snoozes", nonZero(job.Snoozes)},

@@ -24,6 +24,7 @@ type jobRecord struct {
 	Progress jobProgress     `json:"progress,omitzero"`
 	Result   json.RawMessage `json:"result,omitempty"`
 	Steps    []steplog.Entry `json:"steps,omitempty"`
+	Omitted  int             `json:"steps_omitted,omitempty"`
 	StepsErr string          `json:"steps_error,omitempty"`
 	History  []attempt       `json:"history,omitempty"`
 }
@@ -47,11 +48,10 @@ type attempt struct {
 	AfterGap bool      `json:"after_gap,omitempty"`
 }
 
-func recordOf(job *sqlq.Job) jobRecord {
-	log, err := steplog.Parse(job.Steps)
-	r := jobRecord{Final: job.Final, Progress: jobProgress(job.Progress), Result: job.Result, Steps: log.Entries}
-	if err != nil {
-		r.StepsErr = err.Error()
+func recordOf(job *sqlq.Job, steps jobtree.Steps) jobRecord {
+	r := jobRecord{Final: job.Final, Progress: jobProgress(job.Progress), Result: job.Result, Steps: steps.Entries, Omitted: steps.Omitted}
+	if steps.Err != nil {
+		r.StepsErr = steps.Err.Error()
 	}
 	for _, a := range job.History {
 		out := attempt{a.Number, a.Start.UTC(), nil, a.Worker, a.Outcome, a.Error, a.Stack, a.Note, a.AfterGap}
@@ -119,9 +119,9 @@ func nextStart(job *sqlq.Job, i int) time.Time {
 }
 
 // recordText returns the attempts, the steps and the result of a job as printable text.
-func recordText(job *sqlq.Job) string {
+func recordText(job *sqlq.Job, steps jobtree.Steps) string {
 	var out strings.Builder
-	r := recordOf(job)
+	r := recordOf(job, steps)
 	if len(r.History) > 0 {
 		out.WriteString("\nhistory\n")
 	}
@@ -136,6 +136,9 @@ func recordText(job *sqlq.Job) string {
 	}
 	if len(r.Steps) > 0 || r.StepsErr != "" {
 		fmt.Fprintln(&out, strings.TrimSuffix("\nsteps\n"+r.StepsErr, "\n"))
+	}
+	if r.Omitted > 0 {
+		fmt.Fprintf(&out, "  (%d earlier steps omitted)\n", r.Omitted)
 	}
 	for _, e := range r.Steps {
 		fmt.Fprintf(&out, "  %s\n", strings.TrimSpace(fmt.Sprintf("%s  %s  %s  %s", line(e.Name, wide), formatTime(e.At), jobtree.StepStatus(job, e), line(string(display.Unescape(e.Value)), wide))))

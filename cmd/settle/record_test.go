@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"strings"
@@ -12,10 +13,31 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 )
+
+func TestJobs_ShowTheStepsInRows(t *testing.T) {
+	q := newQueueFile(t, sqlq.Jobs("jobs", "orders"), "orders.dead")
+	mustCall(t, "migrate", "-tables", "steps")
+	id, err := job.Define[string]("export").Enqueue(t.Context(), q, "long")
+	require.NoError(t, err)
+	for _, text := range []string{
+		`UPDATE jobs SET steps = '{"format":2,"steps":{"kind":"step","id":"R","rows":1003,"entries":[{"name":"last","kind":"step","n":1003}]}}'`,
+		`INSERT INTO jobs_steps SELECT id, 'R', 'mark', 0, '{"name":"mark","kind":"retired"}' FROM jobs`,
+		`WITH RECURSIVE s (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 1002)
+			INSERT INTO jobs_steps SELECT id, 'R', n, n, json_object('name', 'turn' || n, 'kind', 'step', 'n', n) FROM jobs, s`,
+	} {
+		_, err := q.Database().DB.Exec(t.Context(), text)
+		require.NoError(t, err)
+	}
+	assert.Regexp(t, `(?s)steps\n  \(2 earlier steps omitted\)\n  turn3 .*\n  turn1002 [^\n]*\n  last `, mustCall(t, "jobs", "show", "orders", id))
+	var got jobRecord
+	require.NoError(t, json.Unmarshal([]byte(mustCall(t, "-json", "jobs", "show", "orders", id)), &got))
+	assert.Equal(t, []int{1001, 2}, []int{len(got.Steps), got.Omitted})
+}
 
 func TestJobs_ShowTheRecord(t *testing.T) {
 	q := newQueueFile(t, sqlq.Jobs("jobs", "orders"), "orders.dead")
@@ -72,8 +94,8 @@ func TestJobs_ShowTheRecord(t *testing.T) {
 
 	// An attempt without an end time means that its worker crashed.
 	crashed := &sqlq.Job{Status: sqlq.JobReady, Info: sqlq.Info{History: []sqlq.Attempt{{Number: 1}}}}
-	assert.Contains(t, recordText(crashed), "no end: the worker crashed")
-	assert.Nil(t, recordOf(crashed).History[0].Seconds)
+	assert.Contains(t, recordText(crashed, jobtree.Steps{}), "no end: the worker crashed")
+	assert.Nil(t, recordOf(crashed, jobtree.Steps{}).History[0].Seconds)
 }
 
 func TestJobsShow_SeparatesTheDelayFromTheRunTime(t *testing.T) {
@@ -86,7 +108,7 @@ func TestJobsShow_SeparatesTheDelayFromTheRunTime(t *testing.T) {
 	j.Due = start.Add(time.Hour + time.Second)
 	j.History = []sqlq.Attempt{attempt("retried", 0), attempt("snoozed", 31*time.Second), attempt("retried", 40*time.Second), attempt("retried", 50*time.Minute)}
 	j.History[3].AfterGap = true
-	assert.Regexp(t, `(?s)ran for 1s, retried after 30s\n.*ran for 1s, snoozed for 8s\n.*ran for 1s, retried\n.*ran for 1s, retried after 10m0s\n`, recordText(j))
+	assert.Regexp(t, `(?s)ran for 1s, retried after 30s\n.*ran for 1s, snoozed for 8s\n.*ran for 1s, retried\n.*ran for 1s, retried after 10m0s\n`, recordText(j, jobtree.Steps{}))
 }
 
 func TestLists_ShowTheReasonOfALongError(t *testing.T) {

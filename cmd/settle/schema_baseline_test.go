@@ -30,7 +30,7 @@ func migrationText(t *testing.T, pattern string) string {
 func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 	t.Chdir(t.TempDir())
 	files := initFiles(t, "-tables", "all", "-baseline")
-	assert.Len(t, files, 2*11)
+	assert.Len(t, files, 2*12)
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()

@@ -17,7 +17,7 @@ import (
 )
 
 // appTableKinds are the tables that package app uses.
-const appTableKinds = "queue,batch,schedule,control"
+const appTableKinds = "queue,batch,schedule,control,steps"
 
 // migrationRun is one call of Migrate.
 type migrationRun struct {

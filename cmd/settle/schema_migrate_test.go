@@ -20,7 +20,7 @@ func TestMigrate_CreatesTheTablesOnce(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
 	assert.Contains(t, call(t, "", "migrate").errs, "table=jobs")
-	assert.Equal(t, "jobs jobs_batch_parts jobs_batches schedules settle_control", sqliteTableNames(t, "app.db"))
+	assert.Equal(t, "jobs jobs_batch_parts jobs_batches jobs_steps schedules settle_control", sqliteTableNames(t, "app.db"))
 	assert.Equal(t, "the tables are up to date\n", call(t, "", "migrate").errs)
 
 	mustCall(t, "-url", "sqlite:other.db", "-control-url", "sqlite:control.db", "migrate", "-tables", "outbox=events,inbox,control")

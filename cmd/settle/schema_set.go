@@ -23,7 +23,7 @@ import (
 
 const (
 	storeKind    = "stored-schedule"
-	tableKinds   = "queue,batch,outbox,inbox,schedule,control," + storeKind + ",children" // those of -tables all
+	tableKinds   = "queue,batch,outbox,inbox,schedule,control," + storeKind + ",children,steps" // those of -tables all
 	tableChoices = "all (" + tableKinds + "), or some of those"
 )
 
@@ -93,6 +93,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 		"queue":    s.queueTable(),
 		"batch":    s.queueTable(), // named after the job table
 		"children": s.queueTable(),
+		"steps":    s.queueTable(),
 		"outbox":   scope.prefix + "outbox",
 		"inbox":    scope.prefix + "inbox",
 		"schedule": scope.prefix + tableprefix.Schedules,
@@ -103,7 +104,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 	backend := &sqlBackend{db: db}
 	var steps sqlq.Migrations
 	switch kind {
-	case "queue", "batch", "children":
+	case "queue", "batch", "children", "steps":
 		t, err := withColumns(sqlq.Jobs(name, "queue"), s.columns)
 		if err != nil {
 			return nil, err
@@ -117,6 +118,8 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 			steps = batches.Migrations()
 		case "children":
 			steps = batch.ChildrenOf(batches).Migrations()
+		case "steps":
+			steps = engine.StepRowsMigrations(queue)
 		default:
 			steps = queue.Migrations()
 		}

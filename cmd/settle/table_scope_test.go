@@ -33,7 +33,7 @@ func TestTablePrefix_CreatesTheTablesOfAnApp(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
 	mustCall(t, "-table-prefix", "a_", "migrate", "-tables", "all")
-	assert.Equal(t, "a_inbox a_jobs a_jobs_batch_parts a_jobs_batches a_jobs_children a_outbox a_outbox_receipts a_outbox_relay a_schedules a_settle_control a_stored_schedules", sqliteTableNames(t, "app.db"))
+	assert.Equal(t, "a_inbox a_jobs a_jobs_batch_parts a_jobs_batches a_jobs_children a_jobs_steps a_outbox a_outbox_receipts a_outbox_relay a_schedules a_settle_control a_stored_schedules", sqliteTableNames(t, "app.db"))
 	mustCall(t, "migrate", "-table-prefix", "settle_", "-table", "tasks")
 
 	db, err := sqlite.Open("app.db", sqlite.Options{})

@@ -63,8 +63,23 @@ func (s Signal) Check() error {
 // Entry returns the name under which the target stores the signal.
 func (s Signal) Entry() string { return steplog.SignalName(s.Name, s.Round) }
 
-// IsNewTo reports whether a job with the given steps would store the signal. hasEnded is true for a job that never
-// runs again. IsNewTo returns false without an error if the job already has a value. Its errors are permanent.
+// LookUp returns a log that has the entry with the signal's name, if a job has one. It reads a row only if the job has
+// rows, and its column lacks the name. rows may be nil.
+func (s Signal) LookUp(ctx context.Context, rows StepRows, job string, column steplog.Log) (steplog.Log, error) {
+	if rows == nil || column.Rows.Count == 0 || column.Index(s.Entry()) >= 0 {
+		return column, nil
+	}
+	found, err := rows.Find(ctx, job, column.Rows.ID, s.Entry())
+	for i := range found {
+		if found[i].IsMark() { // a step has taken the name
+			found[i] = steplog.Entry{Name: s.Entry(), Kind: steplog.Step}
+		}
+	}
+	return steplog.Log{Entries: found}, err
+}
+
+// IsNewTo reports whether a job would store the signal. log is the result of [Signal.LookUp], and hasEnded is true for a
+// job that never runs again. IsNewTo returns false without an error if the job already has a value. Its errors are permanent.
 func (s Signal) IsNewTo(log steplog.Log, hasEnded bool) (bool, error) {
 	isNew, err := log.Accepts(s.Entry())
 	if isNew && hasEnded {
@@ -95,9 +110,13 @@ func (s Signal) Send(ctx context.Context, to settle.Publisher) error {
 	} else if err != nil {
 		return err
 	}
+	// The steps of a newer release count as empty here. A process of that release decides at the delivery.
 	log, err := steplog.Parse(target.Steps)
-	if err != nil {
+	if err != nil && !errors.Is(err, steplog.ErrNewerFormat) {
 		return settle.Permanent(err)
+	}
+	if log, err = s.LookUp(ctx, StepRowsOf(to), target.ID, log); err != nil {
+		return err
 	}
 	if isNew, err := s.IsNewTo(log, !target.Processed.IsZero() && target.Final != sqlq.FinalCancelled); !isNew {
 		return err

@@ -75,17 +75,29 @@ type mailbox struct{ r *Runner }
 func (mailbox) Table() sqlq.Table { return sqlq.Jobs("jobs", "default") }
 
 func (m mailbox) Get(context.Context, string) (sqlq.Info, error) {
-	// A sender looks only for signals, which may have moved to rows.
-	log := m.r.last.whole()
-	for i, e := range log.Entries {
-		log.Entries[i] = steplog.Entry{Name: e.Name, Kind: e.Kind, Until: e.Until, Received: e.Received, TimedOut: e.TimedOut}
-	}
-	steps, err := log.Encode()
-	info := sqlq.Info{ID: m.r.id, Steps: []byte(steps), Final: m.r.final}
+	info := sqlq.Info{ID: m.r.id, Steps: m.r.last.stored(), Final: m.r.final}
 	if info.Final != "" && info.Final != sqlq.FinalDead {
 		info.Processed = m.r.deliver().Published
 	}
-	return info, err
+	return info, nil
+}
+
+func (m mailbox) StepRows() workflow.StepRows { return stepRows{r: m.r} }
+
+// stepRows has the part of [workflow.StepRows] that a sender uses.
+type stepRows struct {
+	workflow.StepRows
+	r *Runner
+}
+
+func (s stepRows) Find(_ context.Context, _, _, name string) ([]steplog.Entry, error) {
+	_, rows := s.r.last.snapshot()
+	row, found := rows[steplog.KeyOf(name)]
+	if !found {
+		return nil, nil
+	}
+	e, err := steplog.ParseRow(row)
+	return []steplog.Entry{e}, err
 }
 
 func (m mailbox) Publish(_ context.Context, msgs ...settle.Message) error {

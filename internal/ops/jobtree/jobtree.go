@@ -24,6 +24,7 @@ const (
 
 // Tree is the surroundings of a job.
 type Tree struct {
+	Steps  Steps            `json:"-"`
 	Waits  []waiting.Reason `json:"waits,omitempty"`
 	Parent *Parent          `json:"parent,omitempty"`
 	// Undelivered has the signals that were sent for an open wait of the job, but have not reached it.
@@ -76,7 +77,8 @@ type Reader struct {
 // Read returns the tree of a job. With an error, the tree has the parts that could be read. A job without steps, a
 // batch and a FIFO key costs no statement.
 func (r Reader) Read(ctx context.Context, job *sqlq.Job) (t Tree, err error) {
-	log, _ := steplog.Parse(job.Steps) // the job's record reports unreadable steps
+	t.Steps = r.Steps(ctx, job) // the job's record reports unreadable steps
+	log := steplog.Log{Entries: t.Steps.Entries}
 	t.Waits, err = r.Reasons().Read(ctx, job)
 	return t, cmp.Or(err, r.readSignals(ctx, job.ID, log, &t), r.readCalls(ctx, log, &t), r.readBatch(ctx, job, &t))
 }

@@ -117,6 +117,9 @@ func (r Reader) Accepts(ctx context.Context, job *sqlq.Job, s Signal) error {
 		return fmt.Errorf("%w: signals need a table with the columns of sqlq.Jobs; apply its migrations", errors.ErrUnsupported)
 	}
 	log, err := steplog.Parse(job.Steps)
+	if err == nil {
+		log, err = s.to(job.ID).LookUp(ctx, workflow.StepRowsOf(r.Jobs), job.ID, log)
+	}
 	if err != nil {
 		return err
 	}

@@ -13,12 +13,17 @@ type Tally struct {
 	n atomic.Int64
 	// Before, if set, is called with each statement before it is sent. Set it before any concurrent use.
 	Before func(sql string)
+	// Sent is like Before, but also gets the arguments.
+	Sent func(sql string, args []any)
 }
 
-func (s *Tally) add(sql string) {
+func (s *Tally) add(sql string, args []any) {
 	s.n.Add(1)
 	if s.Before != nil {
 		s.Before(sql)
+	}
+	if s.Sent != nil {
+		s.Sent(sql, args)
 	}
 }
 
@@ -46,18 +51,18 @@ type tallied struct {
 }
 
 func (x tallied) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
-	x.s.add(sql)
+	x.s.add(sql, args)
 	return x.ex.Exec(ctx, sql, args...)
 }
 
 func (x tallied) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
-	x.s.add(sql)
+	x.s.add(sql, args)
 	return x.ex.Query(ctx, sql, args...)
 }
 
 func (x tallied) Batch(ctx context.Context, steps []engine.Step) error {
 	for _, step := range steps {
-		x.s.add(step.SQL)
+		x.s.add(step.SQL, step.Args)
 	}
 	return x.ex.Batch(ctx, steps)
 }

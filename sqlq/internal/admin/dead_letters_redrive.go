@@ -298,38 +298,41 @@ func (at *deadStore) sets(todo []*deadRow) (all [][]*deadRow) {
 // applySets changes sets of dead letters in one transaction, and sets gone. It returns errOneByOne if a set
 // of several was not changed as a whole.
 func (at *deadStore) applySets(ctx context.Context, sets [][]*deadRow) error {
-	db := at.q.db
-	return database.CommitLimited(ctx, db, func(ex driver.Execer) error {
-		if err := at.lockSets(ctx, ex, sets); err != nil {
-			return err
-		}
-		var steps []driver.Step
-		counts := make([]setCounts, len(sets))
-		for i, set := range sets {
-			steps = append(steps, at.steps(set, &counts[i])...)
-		}
-		if err := ex.Batch(database.StatementContext(ctx, db), steps); err != nil {
-			return err
-		}
-		for i, set := range sets {
-			n := counts[i]
-			copies := at.moves && set[0].action == deadletter.ActionRedrive
-			switch {
-			case len(set) > 1 && (n.gone != int64(len(set)) || copies && n.copied != n.gone):
-				return errOneByOne
-			case copies && (n.copied > 0) != (n.gone > 0): // the message would be lost or duplicated
-				keeps := at.home
-				if n.copied > 0 {
-					keeps = at.l
-				}
-				return &settle.RefusedError{Reason: schema.SuppressorReason(keeps), Err: consume.ErrSuppressed}
-			}
-			for _, b := range set {
-				b.gone = n.gone > 0
-			}
-		}
-		return nil
+	return database.CommitLimited(ctx, at.q.db, func(ex driver.Execer) error {
+		return at.withStepRows(ctx, ex, sets, func() error { return at.applySetsIn(ctx, ex, sets) })
 	})
+}
+
+func (at *deadStore) applySetsIn(ctx context.Context, ex driver.Execer, sets [][]*deadRow) error {
+	if err := at.lockSets(ctx, ex, sets); err != nil {
+		return err
+	}
+	var steps []driver.Step
+	counts := make([]setCounts, len(sets))
+	for i, set := range sets {
+		steps = append(steps, at.steps(set, &counts[i])...)
+	}
+	if err := ex.Batch(database.StatementContext(ctx, at.q.db), steps); err != nil {
+		return err
+	}
+	for i, set := range sets {
+		n := counts[i]
+		copies := at.moves && set[0].action == deadletter.ActionRedrive
+		switch {
+		case len(set) > 1 && (n.gone != int64(len(set)) || copies && n.copied != n.gone):
+			return errOneByOne
+		case copies && (n.copied > 0) != (n.gone > 0): // the message would be lost or duplicated
+			keeps := at.home
+			if n.copied > 0 {
+				keeps = at.l
+			}
+			return &settle.RefusedError{Reason: schema.SuppressorReason(keeps), Err: consume.ErrSuppressed}
+		}
+		for _, b := range set {
+			b.gone = n.gone > 0
+		}
+	}
+	return nil
 }
 
 // lockSets locks the rows of each set of several, and compares each with its own time of failure. The statements

@@ -409,6 +409,9 @@ func (e *erasure) delete(ctx context.Context, tx driver.Execer, ids []any) error
 	if err != nil || len(ids) == 0 {
 		return err
 	}
+	if err := e.eraseStepRows(ctx, tx, ids); err != nil {
+		return err
+	}
 	var deleted int64
 	var steps []driver.Step
 	for part := range slices.Chunk(ids, schema.RowsPerStatement(d, eraseStep)) {

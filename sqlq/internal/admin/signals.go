@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -78,9 +79,14 @@ func (q *Queue) deliverSignals(ctx context.Context, deliveries []*signalDelivery
 		}
 		for _, d := range deliveries {
 			var w *waiter
-			if w, d.err = all.of(j.l, d.Job); d.err == nil {
-				d.err = w.receive(d.Signal)
+			if w, d.err = all.of(j.l, d.Job); d.err != nil {
+				continue
 			}
+			known, err := d.LookUp(ctx, StepRows{q, tx}, schema.IDText(w.id), w.log)
+			if err != nil {
+				return err
+			}
+			d.err = w.receive(d.Signal, known)
 		}
 		return j.save(noting, tx, all)
 	})
@@ -90,9 +96,10 @@ func (q *Queue) deliverSignals(ctx context.Context, deliveries []*signalDelivery
 	return err
 }
 
-// receive adds a signal to the job's steps. After an error, the job is unchanged.
-func (w *waiter) receive(signal workflow.Signal) error {
-	if isNew, err := signal.IsNewTo(w.log, w.hasEnded); !isNew {
+// receive adds a signal to the job's steps. known is the result of [workflow.Signal.LookUp]. After an error, the job
+// is unchanged.
+func (w *waiter) receive(signal workflow.Signal, known steplog.Log) error {
+	if isNew, err := signal.IsNewTo(known, w.hasEnded); !isNew {
 		return err
 	}
 	log := w.log

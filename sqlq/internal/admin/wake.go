@@ -84,7 +84,11 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 		w.isDelayed = state == sqlq.StateDelayed
 		w.hasEnded = state == sqlq.StateCompleted && final.String != string(sqlq.FinalCancelled)
 		w.log, w.err = steplog.Parse([]byte(steps.String))
-		w.err = settle.Permanent(w.err)
+		if errors.Is(w.err, steplog.ErrNewerFormat) { // a process of that release can do it
+			w.err = fmt.Errorf("%w: %w", sqlq.ErrInFlight, w.err)
+		} else {
+			w.err = settle.Permanent(w.err)
+		}
 		return nil
 	})
 	skipped := slices.DeleteFunc(keys, func(key any) bool { return found[schema.IDText(key)] != nil })

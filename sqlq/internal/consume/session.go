@@ -52,6 +52,7 @@ type core struct {
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
 	stepCommits   database.GroupCommit[struct{}, *stepWrite]
+	stepRowsCheck stepRowsCheck
 	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
 
 	expiryFailures *symptom.Reporter // of deleting expired key holds

@@ -67,16 +67,6 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 	return []byte(stored), err
 }
 
-// LoadRows implements [steplog.Store].
-func (st *stepStore) LoadRows(ctx context.Context, _ string) ([][]byte, error) {
-	return nil, st.CheckRows(ctx)
-}
-
-// CheckRows implements [steplog.Store].
-func (st *stepStore) CheckRows(context.Context) error {
-	return fmt.Errorf("the database has no table of steps: %w", errors.ErrUnsupported)
-}
-
 // LockLimit implements [steplog.Store]. With a single writer, a transaction also holds back the renewals of all leases.
 func (st *stepStore) LockLimit() time.Duration {
 	q := st.r.sess.queue
@@ -145,9 +135,7 @@ func (st *stepStore) keepIfCancelled(ctx context.Context, w *steplog.Write) (kep
 	s := st.r.sess
 	vs := s.valuesOf(st.r)
 	vs.Steps = schema.ValuesOfSteps(w)
-	write := s.stmts.Steps.WriteCancelled
-	err = st.run(ctx, nil, driver.Step{SQL: write.SQL, Args: write.Args(&vs), ByID: true, Touched: func(rows int64) { kept = rows > 0 }})
-	return kept && err == nil, err
+	return st.apply(ctx, nil, s.stmts.Steps.WriteCancelled, &vs, w)
 }
 
 // Origin implements [workflow.Row].
@@ -235,11 +223,17 @@ func (st *stepStore) fenced(ctx context.Context, try func(*schema.Values) (found
 	return err
 }
 
+// packetLimiter is a dialect whose server limits the size of a statement. Without it, no step is too large to send.
+type packetLimiter interface{ ExceedsPacketLimit(err error) bool }
+
 // explain returns the error for the handler after a statement has failed with err.
 func (st *stepStore) explain(err error) error {
 	s := st.r.sess
 	if !st.leased() {
 		return fmt.Errorf("%w: %w", lostRow(s.source, st.r.id), err)
+	}
+	if d, ok := s.queue.DB.Dialect.(packetLimiter); ok && d.ExceedsPacketLimit(err) {
+		return settle.Permanent(fmt.Errorf("%s: %w: %v; raise max_allowed_packet, or store large values elsewhere and return a reference", s.source, record.ErrTooLarge, err))
 	}
 	return s.queue.DB.Dialect.Explain(s.source, err)
 }

@@ -27,8 +27,11 @@ type stepWrite struct {
 func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Values, w *steplog.Write) (written bool, err error) {
 	s := st.r.sess
 	vs.Steps = schema.ValuesOfSteps(w)
-	alone := func() error { return st.run(ctx, tx, s.writeStepsOne(vs, &written)) }
-	if tx != nil || st.failed || len(w.Column) > database.MaxSharedCall || !s.sharesSteps() {
+	alone := func() (err error) {
+		written, err = st.apply(ctx, tx, s.stmts.Steps.Write, vs, w)
+		return err
+	}
+	if tx != nil || st.failed || changesRows(w) || len(w.Column) > database.MaxSharedCall || !s.sharesSteps() {
 		err = alone()
 		return written, err
 	}
@@ -92,15 +95,14 @@ func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error
 			return []driver.Step{s.writeStepsMany(writes)}
 		}
 		for _, w := range writes {
-			statements = append(statements, s.writeStepsOne(&w.values, &w.written))
+			statements = append(statements, writeStepsOne(s.stmts.Steps.Write, &w.values, &w.written))
 		}
 		return statements
 	})
 	return s.operation("write steps").SharedError(len(writes), err)
 }
 
-func (s *core) writeStepsOne(vs *schema.Values, written *bool) driver.Step {
-	st := s.stmts.Steps.Write
+func writeStepsOne(st *schema.Statement, vs *schema.Values, written *bool) driver.Step {
 	return driver.Step{SQL: st.SQL, Args: st.Args(vs), ByID: true, Touched: func(n int64) { *written = n > 0 }}
 }
 

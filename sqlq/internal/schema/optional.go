@@ -12,8 +12,8 @@ import (
 // migrations_test.go.
 //
 // This package and package migrate declare further optional interfaces in the files of their subjects,
-// such as autocommit.go. Some are unexported: package consume has lockLimiter, and package database has
-// replicator, primaryAsker, poolChecker, lockSkippingReader, lockWaitDecliner, lockWaitLimiter, dirtyReader,
+// such as autocommit.go. Some are unexported: package consume has lockLimiter and packetLimiter, and package
+// database has replicator, primaryAsker, poolChecker, lockSkippingReader, lockWaitDecliner, lockWaitLimiter, dirtyReader,
 // overflower and ddlPooler.
 
 // Server is the dialect of a database with concurrent writers, row locks and advisory locks.

@@ -76,6 +76,14 @@ func hasStepsFlag(ref, flag string) string {
 // HasChildren returns the condition that the job with the Steps column ref has started child jobs.
 func HasChildren(ref string) string { return hasStepsFlag(ref, steplog.HasChildrenText) }
 
+// StepsStart returns the start of the Steps column ref, up to and including the id of its rows.
+func StepsStart(ref string) string { return fmt.Sprintf("substr(%s, 1, 170)", ref) }
+
+// HasStepRows returns the condition that the job with the Steps column ref has rows in the table of steps.
+func HasStepRows(ref string) string {
+	return fmt.Sprintf(`%s LIKE '%%"steps":{"kind":"%s","id":%%'`, StepsStart(ref), steplog.Step)
+}
+
 // ResumedSteps returns the Steps column of a job that is resumed or redriven. A job with children or a format gets a
 // flag, from which its next run learns that it may revive failed children, and start its steps again.
 func ResumedSteps(l *Layout) string {

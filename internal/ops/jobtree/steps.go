@@ -1,0 +1,44 @@
+package jobtree
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+
+	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/workflow"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// maxStepRows is the most entries that are read from the table of steps.
+const maxStepRows = 1000
+
+// Steps has the latest entries of a job.
+type Steps struct {
+	Entries []steplog.Entry // in the order in which they were first stored
+	Omitted int             // the number of earlier entries
+	Err     error           // why some or all are missing
+}
+
+// Steps returns the entries in a job's column, and the latest of those that have moved to rows. A job without rows
+// costs no statement.
+func (r Reader) Steps(ctx context.Context, job *sqlq.Job) Steps {
+	log, err := steplog.Parse(job.Steps)
+	s := Steps{Entries: log.Entries, Err: err}
+	rows := workflow.StepRowsOf(r.Jobs)
+	if log.Rows.Count == 0 || rows == nil {
+		return s
+	}
+	moved, omitted, err := rows.Latest(ctx, job.ID, log.Rows.ID, maxStepRows)
+	if s.Err = err; err != nil {
+		return s
+	}
+	// A running job may have moved an entry since its column was read.
+	moved = slices.DeleteFunc(moved, func(e steplog.Entry) bool { return log.Index(e.Name) >= 0 })
+	s.Entries, s.Omitted = append(moved, log.Entries...), omitted
+	slices.SortStableFunc(s.Entries, func(a, b steplog.Entry) int {
+		return cmp.Compare(cmp.Or(a.Position, math.MaxInt), cmp.Or(b.Position, math.MaxInt))
+	})
+	return s
+}
