@@ -306,6 +306,7 @@ func _() {
 	}
 	var docs *postgres.Queue
 	var doc Doc
+	var ship, refund func(context.Context) (string, error)
 	var extract func(context.Context, Doc) ([]Page, error)
 	var embed func(context.Context, Page, *settle.Delivery) (Vector, error)
 	var publish func(ctx context.Context, pages []job.Child[Page, Vector], key string) (string, error)

@@ -123,7 +123,7 @@ func (m *memoryRecord) Seed() string { return rand.Text() }
 
 func (m *memoryRecord) Retryable(error) bool { return false }
 
-func (m *memoryRecord) LockLimit() time.Duration { return time.Second }
+func (m *memoryRecord) LockLimit() time.Duration { return 10 * time.Second }
 
 // NoteProgress implements [record.Progressing].
 func (m *memoryRecord) NoteProgress() {
