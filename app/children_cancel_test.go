@@ -40,8 +40,6 @@ func TestBatch_FinishesWithItsLastMember(t *testing.T) {
 	eachFlows(t, withoutSweeps, func(t *testing.T, f *flows) {
 		ctx := t.Context()
 		f.start()
-		assert.Equal(t, "(result of leaf)", f.result(f.enqueue("root", calls([]string{"leaf"}))))
-
 		outer, err := f.batches.Create(ctx, batch.OnFinish(flow, "finished"))
 		require.NoError(t, err)
 		inner, err := f.batches.Create(ctx, batch.Parent(outer))
@@ -57,6 +55,8 @@ func TestBatch_FinishesWithItsLastMember(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, empty.Close(ctx))
 		require.Eventually(t, func() bool { return f.runsOf("finished") == 2 }, sqltest.Deadline, 5*time.Millisecond)
+
+		assert.Equal(t, "(result of leaf)", f.result(f.enqueue("root", calls([]string{"leaf"}))))
 	})
 }
 
