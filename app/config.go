@@ -36,9 +36,9 @@ type Config struct {
 	UI settleui.Options
 
 	// TablePrefix separates this service's tables from the application's own, and from those of other
-	// services in the database. With "billing_", they are billing_jobs, billing_jobs_batches,
-	// billing_jobs_batch_parts, billing_schedules and billing_settle_control. It may have up to 40 ASCII
-	// letters, digits and underscores.
+	// services in the database. With "billing_", they are billing_jobs, billing_jobs_steps,
+	// billing_jobs_batches, billing_jobs_batch_parts, billing_schedules and billing_settle_control. It may
+	// have up to 40 ASCII letters, digits and underscores.
 	//
 	// It also applies to a name in Table or Control, unless that name already begins with it. Changing
 	// the prefix selects other tables, and moves no jobs.

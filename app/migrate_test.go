@@ -121,7 +121,7 @@ func TestMigrate_WarnsOfTablesOutsideTheCurrentSchema(t *testing.T) {
 
 	for _, current := range []string{staging, "no_such_schema"} {
 		found := warnings(current+","+first, app.Config{})
-		require.Len(t, found, 5, "one for each table")
+		require.Len(t, found, 6, "one for each table")
 		assert.Contains(t, found[0], "table=jobs schema="+first+" current_schema="+current)
 		assert.Contains(t, found[0], "TablePrefix")
 	}

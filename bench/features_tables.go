@@ -26,7 +26,7 @@ import (
 
 // featureTables are emptied before each set-up.
 var featureTables = []string{
-	"bench_jobs", "bench_jobs_batches", "bench_jobs_batch_parts", "bench_jobs_children", "bench_schedules", "bench_stored_schedules", "bench_settle_control",
+	"bench_jobs", "bench_jobs_steps", "bench_jobs_batches", "bench_jobs_batch_parts", "bench_jobs_children", "bench_schedules", "bench_stored_schedules", "bench_settle_control",
 	"bench_outbox", "bench_outbox_relay", "bench_outbox_receipts", "bench_inbox", "bench_orders",
 }
 

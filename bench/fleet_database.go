@@ -35,7 +35,7 @@ func tableOf(library string) string {
 // prepare creates the tables as an earlier deploy would have. It returns a counter of the jobs that
 // complete afterwards.
 func (l fleetLoad) prepare(ctx context.Context, t *queueTable, library string, scale int) (counter, error) {
-	err := t.exec(ctx, "DROP TABLE IF EXISTS bench_users, bench_jobs_batches, bench_jobs_batch_parts, bench_schedules, bench_settle_control",
+	err := t.exec(ctx, "DROP TABLE IF EXISTS bench_users, bench_jobs_steps, bench_jobs_batches, bench_jobs_batch_parts, bench_schedules, bench_settle_control",
 		"CREATE TABLE bench_users (id serial PRIMARY KEY, email text)")
 	if err != nil {
 		return nil, err

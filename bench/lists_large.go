@@ -38,7 +38,7 @@ const (
 	// keyIndex is the optional index that the manual recommends for searches by key.
 	keyIndex = "CREATE INDEX bench_jobs_msg_key ON bench_jobs (msg_key)"
 
-	dropAppTables = "DROP TABLE IF EXISTS bench_jobs, bench_jobs_batches, bench_jobs_batch_parts, bench_schedules, bench_settle_control"
+	dropAppTables = "DROP TABLE IF EXISTS bench_jobs, bench_jobs_steps, bench_jobs_batches, bench_jobs_batch_parts, bench_schedules, bench_settle_control"
 
 	largeListsMethod = "An app with its defaults has five queues with 8 workers each. Its table has 2 million completed jobs, 200,000 scheduled\n" +
 		"ones and 50,000 dead letters, and one queue has a backlog of 500,000 jobs of 2 s. Every job has its own key, and the key\n" +

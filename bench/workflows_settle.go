@@ -108,7 +108,7 @@ func (s *settleFlows) open(ctx context.Context) (e flowEngine, err error) {
 
 func (s *settleFlows) drop(ctx context.Context) error {
 	tables := flowTable
-	for _, name := range []string{"jobs_batches", "jobs_batch_parts", "jobs_children", "schedules", "settle_control"} {
+	for _, name := range []string{"jobs_steps", "jobs_batches", "jobs_batch_parts", "jobs_children", "schedules", "settle_control"} {
 		tables += ", " + flowPrefix + name
 	}
 	_, err := s.sql.ExecContext(ctx, "DROP TABLE IF EXISTS "+tables)

@@ -47,7 +47,8 @@ func (q *Queue) SweepStepRows(ctx context.Context, every time.Duration) {
 	var check outage.Check
 	for ctxtime.Sleep(ctx, every) {
 		err := sweep.round(ctx)
-		if sweep.usable = err == nil; !errors.Is(err, steprows.ErrMissing) {
+		sweep.usable = err == nil
+		if !errors.Is(err, steprows.ErrMissing) && !q.db.Unavailable(err) { // the consumers report an outage
 			check.Record(ctx, logs.Of(ctx), sweepTask, err)
 		}
 	}
