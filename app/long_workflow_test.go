@@ -354,6 +354,9 @@ func TestLongWorkflow_CostGrowsLinearly(t *testing.T) {
 			},
 		} {
 			t.Run(name, func(t *testing.T) {
+				if name == "waits" { // each of the 1,100 waits takes a round through two queues
+					services.TestAll(t)
+				}
 				cost := func(times int) (int64, int64) {
 					statements.Store(0)
 					bytes.Store(0)
