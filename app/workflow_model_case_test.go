@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file has one seed of TestWorkflows_MatchModel: its operator, and the rules for what its handlers have seen.
+// This file has one seed of TestWorkflows_MatchModel: its state and its operator.
 
 // endlessRuns is far more runs than any seed needs. Further runs count as no progress.
 const endlessRuns = 5000
@@ -29,7 +30,6 @@ type modelCase struct {
 	seed   int
 	random *rand.Rand // for the operator
 	root   *node
-	want   string
 	// A hasty operator resumes a cancelled job immediately. Any other waits until its descendants have stopped, and
 	// every step that was running must then be stored.
 	hasty bool
@@ -39,15 +39,20 @@ type modelCase struct {
 	// A seed fails if none of its handlers returns for sqltest.Deadline. A deadline for the whole workflow would make
 	// the verdict on a long one depend on the machine's speed.
 	stalled *time.Timer
+	// operating keeps a revival from following a cancellation, which could then no longer reach the job.
+	operating sync.Mutex
+	redrives  bool // the last revival was a redrive, not a resume; guarded by operating
 
 	mu       sync.Mutex // guards the fields below, and what they point to
 	jobs     map[string]*modelJob
 	steps    map[string]*modelStep
+	effects  int               // how many the steps have had, in all
+	verdicts map[string]string // the text of each failure of Try
 	signals  []*modelSignal
 	reached  map[string]int // how often a handler has reached each signal and failure
 	running  int            // handlers
 	runs     int            // of all handlers
-	failures int            // the permanent ones that can dead-letter the root
+	failures int            // the permanent ones and the interruptions, which can dead-letter the root
 	resumes  int
 	problems []error
 }
@@ -60,12 +65,6 @@ type modelJob struct {
 	dooms     int
 }
 
-type modelStep struct {
-	runs   int
-	key    string
-	stored bool
-}
-
 type modelSignal struct {
 	job, round  string
 	early, sent bool
@@ -75,10 +74,23 @@ func newModelCase(w *modelWorld, seed int) *modelCase {
 	g := &generator{Rand: rand.New(rand.NewPCG(uint64(seed), 0))}
 	c := &modelCase{
 		modelWorld: w, seed: seed, random: rand.New(rand.NewPCG(uint64(seed), 1)), hasty: seed%3 == 0, events: make(chan struct{}, 1),
-		jobs: map[string]*modelJob{}, steps: map[string]*modelStep{}, reached: map[string]int{},
+		jobs: map[string]*modelJob{}, steps: map[string]*modelStep{}, reached: map[string]int{}, verdicts: map[string]string{},
 	}
-	c.root = g.node(aSequence, g.generate(3, true), g.generate(1, true))
-	c.want = c.evaluateJob(c.root, place{}.child(c.root))
+	parts := []*node{g.generate(3, true), g.branch(g.IntN(2), true)}
+	g.Shuffle(len(parts), func(i, j int) { parts[i], parts[j] = parts[j], parts[i] })
+	c.root = g.node(aSequence, parts...)
+	walk(c.root, place{}.child(c.root), func(n *node, at place) {
+		path := at.path(n)
+		if path == at.job {
+			c.jobs[path] = &modelJob{node: n, at: at}
+		}
+		switch n.kind {
+		case aStep:
+			c.steps[path] = new(modelStep)
+		case aSignal:
+			c.signals = append(c.signals, &modelSignal{job: at.job, round: path, early: n.early})
+		}
+	})
 	return c
 }
 
@@ -139,6 +151,7 @@ func (c *modelCase) handle(ctx context.Context, name string, d *settle.Delivery)
 		c.expect(d.Key == c.key(), "job %s has the key %q", name, d.Key)
 		j.id = d.ID
 		c.running++
+		ctx = context.WithValue(ctx, runKey{}, c.effects)
 	})
 	defer offer(c.events)
 	defer c.locked(func() {
@@ -147,28 +160,14 @@ func (c *modelCase) handle(ctx context.Context, name string, d *settle.Delivery)
 			c.stalled.Reset(sqltest.Deadline)
 		}
 	})
-	return c.run(ctx, d.ID, j.node, j.at)
-}
-
-// runStep is the function of a step.
-func (c *modelCase) runStep(n *node, path, key string) {
-	s := c.steps[path]
-	var first bool
-	c.locked(func() {
-		c.expect(!s.stored, "step %s ran after it was stored", path)
-		c.expect(s.key == "" || s.key == key, "step %s has two keys", path)
-		s.key = key
-		s.runs++
-		first = s.runs == 1
-	})
-	if first && n.cancels {
-		err := c.cancel(c.ctx, c.root.name)
-		c.locked(func() { c.expect(err == nil, "cancelling in step %s: %v", path, err) })
-	}
+	result, err := c.run(ctx, d.ID, j.node, j.at)
+	return j.node.pad(result), err
 }
 
 func (c *modelCase) cancel(ctx context.Context, name string) error {
 	defer offer(c.events)
+	c.operating.Lock()
+	defer c.operating.Unlock()
 	return unless(c.queues["main"].Cancel(ctx, c.idOf(name)), sqlq.ErrNotFound)
 }
 
@@ -198,15 +197,21 @@ func (c *modelCase) play(ctx context.Context) error {
 	}
 	// The disturbances are few, so that an extra run cannot make up for a lost wake-up indefinitely.
 	disturbances := c.random.IntN(5)
+	revivals := c.random.IntN(3)
 	deaths := 0
 	var info sqlq.Info
 	for err == nil && c.awaitPoll(ctx) {
 		if info, err = main.Get(ctx, id); err != nil {
 			break
 		}
+		var failures, resumes int
+		c.locked(func() { failures, resumes = c.failures, c.resumes })
 		switch {
 		case info.Final == sqlq.FinalSucceeded:
-			return c.check(ctx, id)
+			return c.finish(ctx, id)
+		case revivals > 0 && failures > resumes && c.random.IntN(3) == 0:
+			revivals--
+			err = c.reviveDescendants(ctx)
 		case info.Final == sqlq.FinalCancelled:
 			err = c.resumeCancelled(ctx, id)
 		case info.Final == sqlq.FinalDead:
@@ -221,6 +226,56 @@ func (c *modelCase) play(ctx context.Context) error {
 		}
 	}
 	return fmt.Errorf("the workflow has not finished: %w\n%s", errors.Join(err, context.Cause(ctx)), c.describe())
+}
+
+// finish tries to revive every job that the workflow has left without success, and then checks the effects.
+func (c *modelCase) finish(ctx context.Context, id string) error {
+	result, err := modelFlow.Result(ctx, c.queues["main"], id)
+	if err = errors.Join(err, c.reviveDescendants(ctx), c.awaitEnd(ctx, c.sendSignals)); err != nil {
+		return fmt.Errorf("%w\n%s", err, c.describe())
+	}
+	if err := c.check(c.root.unpad(result)); err != nil {
+		return fmt.Errorf("%w\n%s", err, c.describe())
+	}
+	return nil
+}
+
+// reviveDescendants redrives or resumes each job below the root that has ended without success, unless the root is
+// cancelled. The library must reject that wherever a handler has acted on the failure.
+func (c *modelCase) reviveDescendants(ctx context.Context) error {
+	defer offer(c.events)
+	c.operating.Lock()
+	defer c.operating.Unlock()
+	root, err := c.queues["main"].Get(ctx, c.idOf(c.root.name))
+	if err != nil || root.Final == sqlq.FinalCancelled {
+		return err
+	}
+	for _, name := range modelQueues {
+		const query = "SELECT id FROM jobs WHERE queue IN ('%s', '%[1]s.dead') AND msg_key = '%s' AND id <> %s AND final_state IN ('dead', 'cancelled', 'dropped')"
+		ids, err := c.ids(ctx, fmt.Sprintf(query, name, c.key(), root.ID))
+		if err != nil {
+			return err
+		}
+		for _, id := range ids {
+			if err := c.revive(ctx, name, id); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// revive tries a redrive and a resume in turn. The caller holds operating.
+func (c *modelCase) revive(ctx context.Context, queue, id string) (err error) {
+	q := c.queues[queue]
+	var result deadletter.Result
+	if c.redrives = !c.redrives; c.redrives {
+		result, err = deadletter.Redrive(ctx, q.DeadLetters(queue+".dead"), deadletter.Filter{IDs: []string{id}}, deadletter.Options{})
+	} else if err = q.Resume(ctx, id); err == nil {
+		result.Done = 1
+	}
+	c.locked(func() { c.resumes += result.Done })
+	return unless(err, sqlq.ErrNotResumable, sqlq.ErrNotFound)
 }
 
 // disturb restarts the app, cancels the root, or gives a job an extra run.
@@ -250,8 +305,9 @@ func (c *modelCase) sendSignals(ctx context.Context) error {
 		}
 		s.sent = true
 		main, signal := c.queues["main"], approval.For(s.round)
+		optional := strings.HasPrefix(s.round, optionalPrefix)
 		var errs []error
-		if c.random.IntN(4) == 0 {
+		if !optional && c.random.IntN(4) == 0 {
 			c.undecodable.Add(1)
 			errs = append(errs, main.Publish(ctx, settle.Message{To: signalQueue, Key: id, Body: []byte("{}"), Headers: settle.Headers{workflow.RoundHeader: s.round}}))
 		}
@@ -259,7 +315,7 @@ func (c *modelCase) sendSignals(ctx context.Context) error {
 		for range c.random.IntN(3) {
 			errs = append(errs, signal.Send(ctx, main, id, "repeated"))
 		}
-		if err := errors.Join(errs...); err != nil {
+		if err := errors.Join(errs...); err != nil && !(optional && errors.Is(err, job.ErrSignalTooLate)) {
 			return err
 		}
 	}
@@ -270,7 +326,7 @@ func (c *modelCase) sendSignals(ctx context.Context) error {
 // descendant that waits for one.
 func (c *modelCase) resumeCancelled(ctx context.Context, id string) error {
 	if !c.hasty {
-		if err := c.awaitEnd(ctx); err != nil {
+		if err := c.awaitEnd(ctx, func(context.Context) error { return nil }); err != nil {
 			return fmt.Errorf("waiting for the cancellation of the descendants: %w", err)
 		}
 	}
@@ -300,8 +356,8 @@ func (c *modelCase) resumeDead(ctx context.Context, root sqlq.Info, deaths int) 
 	}
 }
 
-// awaitEnd waits until no job of the seed is waiting or running.
-func (c *modelCase) awaitEnd(ctx context.Context) error {
+// awaitEnd waits until no job of the seed is waiting or running. It calls meanwhile between its polls.
+func (c *modelCase) awaitEnd(ctx context.Context, meanwhile func(context.Context) error) error {
 	for {
 		unfinished, err := c.ids(ctx, "SELECT id FROM jobs WHERE "+inModelQueues+" AND processed_at IS NULL AND msg_key = '"+c.key()+"'")
 		var running int
@@ -309,29 +365,11 @@ func (c *modelCase) awaitEnd(ctx context.Context) error {
 		if err != nil || len(unfinished)+running == 0 {
 			return err
 		}
+		if err := meanwhile(ctx); err != nil {
+			return err
+		}
 		c.awaitPoll(ctx)
 	}
-}
-
-// check compares a workflow that has succeeded with the model.
-func (c *modelCase) check(ctx context.Context, id string) error {
-	result, err := modelFlow.Result(ctx, c.queues["main"], id)
-	if err = errors.Join(err, c.awaitEnd(ctx)); err != nil {
-		return fmt.Errorf("%w\n%s", err, c.describe())
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.expect(result == c.want, "the result is %s, but the model has %s", result, c.want)
-	keys := map[string]bool{}
-	for path, s := range c.steps {
-		c.expect(s.runs == 1 || s.runs > 1 && c.hasty, "step %s ran %d times", path, s.runs)
-		c.expect(!keys[s.key], "step %s shares its key", path)
-		keys[s.key] = true
-	}
-	for name, j := range c.jobs {
-		c.expect(j.dooms <= 1+c.resumes, "job %s failed %d times after %d resumes", name, j.dooms, c.resumes)
-	}
-	return errors.Join(c.problems...)
 }
 
 // describe returns the stored state of the seed's jobs.
@@ -341,7 +379,7 @@ func (c *modelCase) describe() (text string) {
 	for _, name := range slices.Sorted(maps.Keys(c.jobs)) {
 		info, err := c.queues["main"].Get(ctx, c.idOf(name))
 		text += fmt.Sprintf("%s: id=%s %v %s snoozes=%d due=%v cause=%q %s %v\n",
-			name, info.ID, info.State, info.Final, info.Snoozes, info.Due, info.Cause, info.Steps, err)
+			name, info.ID, info.State, info.Final, info.Snoozes, info.Due, info.Cause, strings.ReplaceAll(string(info.Steps), "~", ""), err)
 	}
 	return text
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -27,8 +29,9 @@ import (
 )
 
 // TestWorkflows_MatchModel runs generated workflows in an app, while an operator sends signals, forces extra runs,
-// cancels, resumes, redrives and restarts. A seed determines the workflow and the operator's choices, but not their
-// timing. SETTLE_WORKFLOW_SEEDS=FIRST-LAST selects other seeds for every database.
+// cancels, resumes, redrives and restarts. The effects of each workflow must be those of one path through its handlers.
+// A seed determines the workflow and the operator's choices, but not their timing.
+// SETTLE_WORKFLOW_SEEDS=FIRST-LAST selects other seeds for every database.
 func TestWorkflows_MatchModel(t *testing.T) {
 	t.Parallel()
 	t.Run("basic", func(t *testing.T) {
@@ -70,8 +73,9 @@ const (
 )
 
 var (
-	modelQueues = []string{"main", "other"}
-	modelFlow   = job.Define[modelArgs]("model", job.Backoff(settle.Backoff{Min: time.Millisecond, Max: time.Millisecond})).Returns[string]()
+	modelQueues  = []string{"main", "other"}
+	modelBackoff = settle.Backoff{Min: time.Millisecond, Max: time.Millisecond}
+	modelFlow    = job.Define[modelArgs]("model", job.Backoff(modelBackoff)).Returns[string]()
 )
 
 type modelArgs struct {
@@ -111,7 +115,7 @@ func checkModel[Q app.Queue](t *testing.T, db app.DB[Q], first, last int) {
 		a.Router.Use(modelFlow, approval)
 		modelFlow.Work(a.Router, w.handle)
 		for _, name := range modelQueues {
-			a.Queue(name, 8)
+			a.Queue(name, 8, app.With(settle.Options{Backoff: modelBackoff})) // for panics
 		}
 		return a
 	}
@@ -136,12 +140,22 @@ func checkModel[Q app.Queue](t *testing.T, db app.DB[Q], first, last int) {
 	require.False(t, t.Failed(), "%v", log.with("level=ERROR"))
 	sqltest.Eventually(t, w.db, int64(0), undelivered)
 	sqltest.Eventually(t, w.db, int64(0), "SELECT count(*) FROM jobs_batches WHERE finished_at IS NULL")
-	assert.Equal(t, w.undecodable.Load(), sqltest.One[int64](t, w.db, "SELECT count(*) FROM jobs WHERE queue = '"+signalQueue+".dead'"))
-	jobs := 0
-	for _, c := range w.cases {
-		jobs += len(c.jobs)
+	assert.Equal(t, w.undecodable.Load(), w.deadSignals(t))
+	assert.Zero(t, sqltest.One[int64](t, w.db, "SELECT count(*) - count(DISTINCT payload) FROM jobs WHERE msg_key LIKE 'seed %'"), "each child is created once")
+}
+
+// deadSignals counts the dead letters of signals, except those for a branch, whose job may have ended without them.
+func (w *modelWorld) deadSignals(t *testing.T) (count int64) {
+	ids, err := w.ids(t.Context(), "SELECT id FROM jobs WHERE queue = '"+signalQueue+".dead'")
+	require.NoError(t, err)
+	for _, id := range ids {
+		info, err := w.queues["main"].Get(t.Context(), id)
+		require.NoError(t, err)
+		if !strings.HasPrefix(info.Message.Headers.Get(workflow.RoundHeader), optionalPrefix) {
+			count++
+		}
 	}
-	assert.EqualValues(t, jobs, sqltest.One[int64](t, w.db, "SELECT count(*) FROM jobs WHERE msg_key LIKE 'seed %'"), "each child is created once")
+	return count
 }
 
 func (w *modelWorld) handle(ctx context.Context, args modelArgs, d *settle.Delivery) (string, error) {
