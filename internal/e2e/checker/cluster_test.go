@@ -51,6 +51,7 @@ type cluster struct {
 	processes    []*process // the live ones
 	spawned      int
 	broken       bool // new processes belong to a bad deploy
+	upgraded     bool // in a rolling deploy of workflows, new processes are not the last release
 	disconnected bool // a fault has also disconnected the test's publisher
 }
 
@@ -241,11 +242,19 @@ func (cl *cluster) check() {
 	}
 }
 
-// program returns the program of the newest process. With SETTLE_RELEASED_WORKER, every second process is the
-// last release, so each restart is an upgrade or a rollback.
+// releasedWorker is the program of the last release, or empty unless the runs are rolling deploys.
+var releasedWorker = os.Getenv("SETTLE_RELEASED_WORKER")
+
+// program returns the program of the newest process. In a rolling deploy, every second process is the last release,
+// so each restart is an upgrade or a rollback. Workflows are only upgraded, because the last release cannot read
+// what they store once its last worker has gone.
 func (cl *cluster) program() string {
-	if released := os.Getenv("SETTLE_RELEASED_WORKER"); released != "" && cl.spawned%2 == 1 && cl.Config.inRelease() {
-		return released
+	isReleased := cl.spawned%2 == 1
+	if cl.Config.has(workflows) {
+		isReleased = !cl.upgraded
+	}
+	if isReleased && releasedWorker != "" {
+		return releasedWorker
 	}
 	return os.Args[0]
 }

@@ -15,6 +15,3 @@ var defaultRuns = []config{
 	appOn(onMySQL, noLimit, shortJobs, uniqueWhileWaiting),
 	appOn(onMariaDB, noLimit, shortJobs),
 }
-
-// inRelease reports whether the last release knows every feature of c.
-func (c config) inRelease() bool { return !c.has(ownDeadLetter, longDelays, singleAttempt, workflows) }

@@ -17,6 +17,7 @@ import (
 )
 
 // This file has the workload of the runs with workflows. It signals, cancels and resumes them between faults.
+// Except in a rolling deploy, half of the workflows are orders; see orders_test.go.
 
 var workflowRuns = []config{
 	appOn(onPostgres, noLimit, workflows, inProduction),
@@ -25,6 +26,8 @@ var workflowRuns = []config{
 
 const (
 	flowFaults = 10 // in one run
+	// In a rolling deploy, these faults replace the first and the last worker of the last release.
+	firstUpgrade, lastUpgrade = 2, 7
 	// maxResumes ends a run in which a workflow keeps failing.
 	maxResumes = 4 * flowFaults
 	// flowPatience is the most rounds in which the unfinished workflows may all stand still.
@@ -40,6 +43,7 @@ type flowOperator struct {
 	ids     map[flowJob]string
 	signals map[flowJob]int // how many values each job was sent
 	resumes map[flowJob]int
+	erased  []flowJob
 }
 
 func (w *workload) runWorkflows() {
@@ -48,21 +52,28 @@ func (w *workload) runWorkflows() {
 	table := w.table()
 	table.GroupValue = flowQueue
 	o := &flowOperator{workload: w, queue: w.db.queue(table), ids: map[flowJob]string{}, signals: map[flowJob]int{}, resumes: map[flowJob]int{}}
-	for range flowFaults {
+	for fault := range flowFaults {
 		w.publishSimple(1)
 		for range 2 {
-			o.enqueue()
+			o.enqueue(o.newFlow())
+			if releasedWorker == "" {
+				o.enqueue(o.newOrder())
+			}
 		}
 		for range 2 + w.random.IntN(6) {
 			w.awaitRounds(1)
 			o.tend(3)
+			o.reviveShipments(3)
 			if w.chance(3) {
 				o.cancelAny()
 			}
 		}
-		pick(w.random, w.kill, w.kill, w.kill, w.kill, w.cut, func() { w.restart(w.anyProcess) })()
+		o.inject(fault)
 		if w.chance(3) {
 			o.cancelTree()
+		}
+		if w.chance(2) {
+			o.eraseAnyOrder()
 		}
 	}
 	o.awaitProgress(func() bool {
@@ -75,18 +86,48 @@ func (w *workload) runWorkflows() {
 			w.t.Logf("job %v: %+v, steps %s, %v", root.part(part), info, info.Steps, err)
 		}
 	}
+	o.finishOrders()
 	o.recordResults()
+}
+
+// inject causes the fault with the given number.
+func (o *flowOperator) inject(fault int) {
+	restart := func() { o.restart(o.anyProcess) }
+	switch {
+	case releasedWorker == "" || fault < firstUpgrade || fault > lastUpgrade:
+		pick(o.random, o.kill, o.kill, o.kill, o.kill, o.cut, restart)()
+	case fault == firstUpgrade:
+		o.upgraded = true
+		restart()
+	case fault == lastUpgrade:
+		o.killProcess(o.processes[slices.IndexFunc(o.processes, func(p *process) bool { return p.released })])
+	default:
+		// The replacement has the victim's release, and starts first. A gap would end the deploy, and make the
+		// next start of the last release a rollback.
+		victim := o.anyProcess()
+		o.upgraded = !victim.released
+		o.spawn(false)
+		o.upgraded = true
+		o.awaitReady()
+		o.end(victim, history.Kill)
+	}
 }
 
 func (o *flowOperator) note(kind history.Kind, j flowJob, count int) {
 	o.journal.Record(history.Event{Kind: kind, Subject: j.String(), Count: count})
 }
 
-func (o *flowOperator) enqueue() {
-	root := flowJob{Flow: len(o.all) + 1, Work: time.Duration(o.random.Int64N(int64(longWork / 2)))}
-	id, err := flowType.Enqueue(o.t.Context(), o.queue, root, job.Key("flow "+root.String()))
+func (o *flowOperator) newFlow() flowJob {
+	return flowJob{Flow: len(o.all) + 1, Work: time.Duration(o.random.Int64N(int64(longWork / 2)))}
+}
+
+func (o *flowOperator) enqueue(root flowJob) {
+	id, err := flowType.Enqueue(o.t.Context(), o.queue, root, job.Key(root.key()))
 	require.NoError(o.t, err)
 	o.note(history.FlowEnqueued, root, 0)
+	if root.isOrder() {
+		o.note(history.OrderPlaced, root, 0)
+	}
 	o.ids[root] = id
 	o.all = append(o.all, root)
 	o.open = append(o.open, root)
@@ -116,10 +157,15 @@ func (o *flowOperator) tend(oneIn int) {
 		case info.Final == sqlq.FinalSucceeded:
 			o.note(history.FlowSucceeded, root, 0)
 			o.open = slices.DeleteFunc(o.open, func(j flowJob) bool { return j == root })
+		case info.Final == "" && root.isOrder():
+			o.signal(root)
 		case info.Final == "":
 			o.signal(root.part(pick(o.random, rootPart, leafPart)))
 		case o.resumes[root] < maxResumes:
 			o.resumes[root]++
+			if info.Final == sqlq.FinalDead {
+				o.noteDeath(root, info.Cause)
+			}
 			o.journal.Record(history.Event{Kind: history.FlowResume, Subject: root.String(), Note: info.Cause})
 			require.NoError(o.t, o.queue.Resume(o.t.Context(), o.ids[root]))
 		}
@@ -132,7 +178,7 @@ func (o *flowOperator) signal(j flowJob) {
 		return
 	}
 	o.signals[j]++
-	value := fmt.Sprint("value ", o.signals[j])
+	value := fmt.Sprint("value ", o.signals[j], " for ", j.key())
 	o.journal.Record(history.Event{Kind: history.FlowSignal, Subject: j.String(), Note: value})
 	require.NoError(o.t, flowSignal.Send(o.t.Context(), o.queue, o.idOf(j), value))
 }
@@ -157,7 +203,7 @@ func (o *flowOperator) cancelTree() {
 	if !cancelled {
 		return
 	}
-	query := fmt.Sprintf("SELECT count(*) FROM %s WHERE queue = '%s' AND msg_key = 'flow %s' AND processed_at IS NULL", o.table().Name, childQueue, root)
+	query := fmt.Sprintf("SELECT count(*) FROM %s WHERE queue = '%s' AND msg_key = '%s' AND processed_at IS NULL", o.table().Name, childQueue, root.key())
 	var left int64
 	o.awaitProgress(func() bool {
 		left = sqltest.One[int64](o.t, o.db.Database(), query)
@@ -181,7 +227,33 @@ func (o *flowOperator) awaitProgress(done func() bool) {
 	}
 }
 
-// recordResults records the writes of the workflows that have succeeded, and the failures of their doomed children.
+// noteDeath records a dead letter, unless the script of the job or the failure of its child explains it.
+func (o *flowOperator) noteDeath(j flowJob, cause string) {
+	explains := func(text string) bool { return strings.Contains(cause, text) }
+	if !slices.ContainsFunc([]string{errDoomed.Error(), errScripted.Error(), "child jobs failed"}, explains) {
+		o.journal.Record(history.Event{Kind: history.FlowDead, Subject: j.String(), Note: cause})
+	}
+}
+
+// recordDeaths records the dead letters that the histories of a workflow's jobs show.
+func (o *flowOperator) recordDeaths(root flowJob) {
+	for part := range flowParts {
+		j := root.part(part)
+		if o.idOf(j) == "" {
+			continue
+		}
+		info, err := o.queue.Get(o.t.Context(), o.idOf(j))
+		require.NoError(o.t, err, "job %v", j)
+		for _, attempt := range info.History {
+			if attempt.Outcome == string(sqlq.FinalDead) {
+				o.noteDeath(j, attempt.Error)
+			}
+		}
+	}
+}
+
+// recordResults records the dead letters of all workflows, the writes of those that have succeeded, and the failures
+// of their doomed children.
 func (o *flowOperator) recordResults() {
 	o.read()
 	written, err := readEffects(o.t.Context(), o.db.Database().DB, "flow_effects")
@@ -191,7 +263,15 @@ func (o *flowOperator) recordResults() {
 		counts[number]++
 	}
 	for _, root := range o.all {
+		if slices.Contains(o.erased, root) {
+			continue
+		}
+		o.recordDeaths(root)
 		if slices.Contains(o.open, root) {
+			continue
+		}
+		if root.isOrder() {
+			o.recordItems(root, counts)
 			continue
 		}
 		doomed, err := o.queue.Get(o.t.Context(), o.idOf(root.part(doomedPart)))

@@ -15,7 +15,7 @@ import (
 )
 
 // This file has the handler of the workflows. Every job of a workflow runs a transactional and a plain step, and then
-// plays its part.
+// plays its part. In a rolling deploy, the last release runs its own copy of this handler, so keep the two compatible.
 
 type flowPart int
 
@@ -34,11 +34,21 @@ type flowJob struct {
 	Flow int
 	Part flowPart
 	Work time.Duration // of each plain step
+
+	// These are set in the jobs of an order; see orders_worker_test.go.
+	Shipping shipping `json:",omitzero"`
+	Failures int      `json:",omitzero"` // how often the shipment fails before it succeeds
 }
 
 func (j flowJob) String() string { return fmt.Sprintf("%d/%d", j.Flow, j.Part) }
 
-func (j flowJob) part(p flowPart) flowJob { return flowJob{j.Flow, p, j.Work} }
+func (j flowJob) part(p flowPart) flowJob {
+	j.Part = p
+	return j
+}
+
+// key is the key of all jobs of the workflow. It is no part of another workflow's key.
+func (j flowJob) key() string { return "flow " + j.part(rootPart).String() }
 
 // number is unique among the ids of messages and the jobs of workflows.
 func (j flowJob) number() int { return 1_000_000 + j.Flow*int(flowParts) + int(j.Part) }
@@ -89,6 +99,9 @@ func (w *worker) saw(fact string, j flowJob, value string) {
 func (w *worker) workFlow(ctx context.Context, j flowJob, d *settle.Delivery) (string, error) {
 	run := w.runName(d)
 	w.saw("id", j, d.ID)
+	if j.isOrder() {
+		return j.key(), w.workOrder(ctx, j, run)
+	}
 	_, err := w.db.stepTx(ctx, "write", func(ctx context.Context, tx engine.Execer) (string, error) {
 		_, err := tx.Exec(ctx, fmt.Sprintf("INSERT INTO flow_effects (message) VALUES (%d)", j.number()))
 		return run, err

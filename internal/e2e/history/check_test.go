@@ -367,6 +367,14 @@ var doctored = []struct {
 	{signalRule, "another job's", Model{}, "flow-signal of=%s note=1; flow-received of=a note=1", "a", "b"},
 	{"a cancellation reaches the descendants", "one waits", Model{}, "flow-stopped of=a count=%s", "0", "1"},
 	{"a resume revives a child at most once", "twice", Model{}, "flow-resume of=a; flow-resume of=b; flow-failures of=a count=%s", "2", "3"},
+	{"every workflow ends", "deleted", Model{}, "flow-enqueued of=a; flow-erased of=%s count=0", "a", "b"},
+	{flowDeathRule, "unreadable steps", Model{}, "kill; down; flow-dead of=a %s", "crashed", "note=unreadable"},
+	{flowDeathRule, "graceful deploy", Model{}, "%s; down; flow-dead of=a cut-short", "kill", "stop"},
+	{orderRule, "redriven child", Model{}, "order-placed of=a; order-refunded of=a; flow-succeeded of=a; order-shipped of=%s", "b", "a"},
+	{orderRule, "interrupted step", Model{}, "order-placed of=a; order-shipped of=a; kill; down; order-%s of=a", "shipped", "refunded"},
+	{orderRule, "neither", Model{}, "order-placed of=a; order-refunded of=%s; flow-succeeded of=a", "a", "b"},
+	{"a step keeps its attempt limit", "crash", Model{}, "order-attempt of=a; kill; down; flow-resume of=%s; order-attempt of=a", "a", "b"},
+	{"a deleted workflow leaves no data", "steps", Model{}, "flow-erased of=a count=%s", "0", "1"},
 	{lostHostRule, "late", Model{}, "up p=2; kill; down; vanish; rounds %s p=2; freed", "399", "400"},
 	{lostHostRule, "never", Model{}, "up p=2; kill; down; vanish; %s; rounds 400 p=2", "freed", "info"},
 	{
@@ -381,6 +389,10 @@ const oneStartRule = "an attempt limit of 1 allows one start"
 const repeatRule = "a workflow repeats no finished step or child"
 
 const signalRule = "the first signal wins"
+
+const flowDeathRule = "only its own failure or a crash dead-letters a workflow's job"
+
+const orderRule = "an order is shipped or refunded, never both"
 
 const lostHostRule = "the transactions of a lost host end"
 

@@ -61,6 +61,16 @@ const (
 	FlowReceived  Kind = "flow-received"  // after the job's wait returned the value in Note
 	FlowSaw       Kind = "flow-saw"       // after a handler learned an id, a key or a stored result, which is in Note
 	FlowWrite     Kind = "flow-written"   // after Count committed writes of the job's transactional step were seen
+	FlowDead      Kind = "flow-dead"      // after the job was seen to have been dead-lettered, but not by its script; the cause is in Note
+	FlowErased    Kind = "flow-erased"    // after it was deleted, and Count rows of the tables in Note still had its data
+)
+
+// Events of orders, which are workflows that either ship or refund. Subject names the order.
+const (
+	OrderPlaced   Kind = "order-placed"   // after it was enqueued
+	OrderAttempt  Kind = "order-attempt"  // after the function of a step with the attempt limit Count was called
+	OrderShipped  Kind = "order-shipped"  // after the effect
+	OrderRefunded Kind = "order-refunded" // after the effect
 )
 
 // Events of workers.

@@ -129,6 +129,7 @@ func (h *History) Append(e Event) {
 		h.tick(p, at)
 	case Vanish, Freed, SchedulePaused, ScheduleResuming:
 	case FlowEnqueued, FlowSucceeded, FlowResume, FlowStopped, FlowFailures, FlowSignal, FlowReceived, FlowSaw, FlowWrite:
+	case FlowDead, FlowErased, OrderPlaced, OrderAttempt, OrderShipped, OrderRefunded:
 	case Early, Handover, Info, Remove, Close, Finished, Migrate, Migrated, RunAtStart, SecondAccepted, SecondRan, Misrouted, ScheduledRan:
 	default:
 		h.appendToMessage(e, p, at)

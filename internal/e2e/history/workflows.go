@@ -1,5 +1,11 @@
 package history
 
+import (
+	"slices"
+
+	"github.com/settlemq/settle"
+)
+
 // This file has the rules for workflows, which are jobs that wait for signals and child jobs. They run alongside the
 // messages, in other queues. Their events name a job, a step or a signal in Subject.
 
@@ -25,9 +31,10 @@ func (h *History) about(kind Kind, subject string) (positions []int) {
 }
 
 // checkFlowsEnd finds a workflow that has not succeeded, although it got all its signals and every resume.
+// A deleted workflow has ended too.
 func checkFlowsEnd(h *History, report report) {
 	for _, enqueued := range h.subjectEvents(FlowEnqueued) {
-		if flow := h.Events[enqueued[0]].Subject; len(h.about(FlowSucceeded, flow)) == 0 {
+		if flow := h.Events[enqueued[0]].Subject; len(h.about(FlowSucceeded, flow))+len(h.about(FlowErased, flow)) == 0 {
 			report(append(h.about(FlowResume, flow), enqueued[0]), "workflow %s did not succeed", flow)
 		}
 	}
@@ -81,6 +88,56 @@ func checkRevivals(h *History, report report) {
 		}
 		if resumes := h.about(FlowResume, e.Subject); e.Count > 1+len(resumes) {
 			report(append(resumes, at), "a child of workflow %s failed %d times after %d resumes", e.Subject, e.Count, len(resumes))
+		}
+	}
+}
+
+// checkFlowDeaths finds a dead letter that no handler has asked for, such as that of a worker which cannot read
+// the steps of another release.
+func checkFlowDeaths(h *History, report report) {
+	for at, e := range h.Events {
+		if e.Kind != FlowDead {
+			continue
+		}
+		isCutShort := e.causedBy(settle.ErrCrashed) || e.causedBy(settle.ErrInterrupted)
+		if !isCutShort || !h.occurs(0, at, Kill, Crash, Cut) {
+			report([]int{at}, "job %s was dead-lettered", e.Subject)
+		}
+	}
+}
+
+// checkOrders finds an order with the effects of both paths through its handler, and one that has succeeded with
+// those of neither. It makes no exception for a fault, a resume or a redrive.
+func checkOrders(h *History, report report) {
+	for _, placed := range h.subjectEvents(OrderPlaced) {
+		order := h.Events[placed[0]].Subject
+		shipped, refunded, succeeded := h.about(OrderShipped, order), h.about(OrderRefunded, order), h.about(FlowSucceeded, order)
+		evidence := slices.Concat(placed, shipped, refunded, succeeded, h.about(FlowResume, order))
+		switch {
+		case len(shipped) > 0 && len(refunded) > 0:
+			report(evidence, "order %s was both shipped and refunded", order)
+		case len(shipped)+len(refunded) == 0 && len(succeeded) > 0:
+			report(evidence, "order %s has succeeded, but was neither shipped nor refunded", order)
+		}
+	}
+}
+
+// checkStepLimits finds a step that has started more often than its limit allows. Each resume renews the limit.
+func checkStepLimits(h *History, report report) {
+	for _, starts := range h.subjectEvents(OrderAttempt) {
+		first := &h.Events[starts[0]]
+		if resumes := h.about(FlowResume, first.Subject); len(starts) > first.Count*(1+len(resumes)) {
+			report(append(resumes, starts...), "a step of order %s with a limit of %d started %d times after %d resumes",
+				first.Subject, first.Count, len(starts), len(resumes))
+		}
+	}
+}
+
+// checkErasures finds a deleted workflow whose arguments, steps, results, errors or signals are still stored.
+func checkErasures(h *History, report report) {
+	for at, e := range h.Events {
+		if e.Kind == FlowErased && e.Count > 0 {
+			report([]int{at}, "%d rows have data of the deleted workflow %s", e.Count, e.Subject)
 		}
 	}
 }
