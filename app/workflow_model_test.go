@@ -36,7 +36,7 @@ func TestWorkflows_MatchModel(t *testing.T) {
 	t.Parallel()
 	t.Run("basic", func(t *testing.T) {
 		t.Parallel()
-		checkModel(t, openSQLite(t), 1, 6)
+		checkModel(t, openSQLite(t), 1, 4)
 	})
 	for name, check := range map[string]func(*testing.T){
 		"sqlite": func(t *testing.T) { checkModel(t, openSQLite(t), 1, 500) },
