@@ -23,9 +23,6 @@ for commit in "$@"; do
 	git archive "$commit" | tar -x -C "$other"
 	rm -f "$other"/sqlq/outbox/simulation_*test.go
 	cp sqlq/outbox/simulation_*test.go "$other/sqlq/outbox"
-	# The scenarios use two internal packages, which have other paths in 4aa82902.
-	[[ -d $other/internal/backend ]] || sed -i.bak -e 's#internal/util/#internal/#; s#internal/backend#internal/missing#' \
-		-e 's#backend\.MarkMissing#missing.Mark#' "$other"/sqlq/outbox/simulation_*test.go
 	measure "$commit" "$other"
 done
 
