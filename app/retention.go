@@ -28,9 +28,10 @@ func retention(q Queue, s *settings) settle.Service {
 	return q.Retention(r)
 }
 
-// sweepSteps deletes the rows that deleted jobs have left in the table of steps, until ctx ends.
+// sweepSteps deletes the rows that deleted jobs have left in the table of steps, until ctx ends. An erasure
+// deletes those rows itself, so the sweep is rare unless the retention is short.
 func (a *App[Q]) sweepSteps(ctx context.Context) {
-	every := time.Minute
+	every := 10 * time.Minute
 	for _, age := range []time.Duration{a.keep.completed, a.keep.dead} {
 		if age > 0 {
 			every = min(every, max(age, time.Second))
