@@ -45,7 +45,7 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const admin, pick = "/sqlq/internal/admin", "/sqlq/internal/pick"
 	const dberr, database = "/sqlq/internal/dberr", "/sqlq/internal/database"
 	const inflight, migrate = "/sqlq/internal/inflight", "/sqlq/internal/migrate"
-	const insert = "/sqlq/internal/insert"
+	const insert, table, steprows = "/sqlq/internal/insert", "/sqlq/internal/table", "/sqlq/internal/steprows"
 	for dir, allowed := range map[string][]string{ // "" is the root package
 		"internal/driver":   {},
 		"internal/schema":   {"", "/sqlq", driver},
@@ -55,10 +55,11 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 		"internal/pick":     {"", schema},
 		"internal/migrate":  {"", "/sqlq", driver, schema, dberr},
 		"internal/database": {"", "/sqlq", driver, schema, dberr, insert, migrate},
-		"internal/consume":  {"", "/sqlq", driver, schema, dberr, database, inflight, pick},
+		"internal/consume":  {"", "/sqlq", driver, schema, dberr, database, inflight, pick, steprows},
 		"internal/table":    {"", "/sqlq", driver, schema, migrate, database},
-		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, database, consume},
-		"engine":            {"", "/sqlq", "/deadletter", driver, schema, insert, migrate, database, consume, admin},
+		"internal/steprows": {"", "/sqlq", driver, schema, database, table},
+		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, database, consume, steprows},
+		"engine":            {"", "/sqlq", "/deadletter", driver, schema, insert, migrate, database, consume, admin, steprows},
 	} {
 		for _, path := range imports(t, dir) {
 			if !isHelper(path) {
