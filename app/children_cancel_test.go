@@ -95,6 +95,29 @@ func TestCancel_StopsAnEndlessChain(t *testing.T) {
 	})
 }
 
+func TestCancel_ReachesAChildThatWasResumedAfterItsBatchFinished(t *testing.T) {
+	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		f.define("child", fails)
+		id := f.enqueue("root", func(ctx context.Context, d *settle.Delivery) (string, error) {
+			return "", job.Parallel(ctx, func(ctx context.Context) error {
+				_, _ = flow.Call(ctx, "all", "child") // the call stays open while the other function waits
+				return nil
+			}, func(ctx context.Context) error {
+				_, err := awaitsApproval(days)(ctx, d)
+				return err
+			})
+		})
+		f.start()
+		child := f.onlyChild(id)
+		f.until(id, func(info sqlq.Info) bool { return isWaiting(info) && info.Snoozes > 1 })
+		f.define("child", awaitsApproval(days))
+		require.NoError(t, f.main.Resume(t.Context(), child))
+		f.until(child, isWaiting)
+		require.NoError(t, f.main.Cancel(t.Context(), id))
+		f.until(child, endedAs(sqlq.FinalCancelled))
+	})
+}
+
 func TestCall_StartsNoChildrenBelowACancelledJob(t *testing.T) {
 	eachFlows(t, withoutSweeps, func(t *testing.T, f *flows) {
 		f.define("lower", func(ctx context.Context, d *settle.Delivery) (string, error) {

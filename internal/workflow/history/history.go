@@ -152,7 +152,7 @@ type Verdict struct {
 	Change Change
 }
 
-// Close ends the run. err is the handler's result, and completes reports that it would end the job for good.
+// Close ends the run. err is the handler's result, and completes reports that it would complete the job.
 func (h *History) Close(err error, completes bool) Verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -96,7 +96,50 @@ func (j *jobs) cancelCalls(ctx context.Context, tx driver.Execer, parents []any)
 		text := fmt.Sprintf("UPDATE %s SET state = 'cancelling' WHERE %s AND COALESCE(state, '') = 'closed'", schema.QuotedName(d, l.Place(), table), among)
 		writes = append(writes, rowWrite{text: text, args: args})
 	}
-	return batches, j.writeRows(ctx, tx, writes)
+	if err := j.writeRows(ctx, tx, writes); err != nil {
+		return nil, err
+	}
+	return batches, j.cancelRevived(ctx, tx, batches)
+}
+
+// cancelRevived cancels the children that were redriven or resumed after their batch had finished. Such a batch cannot
+// be cancelled, and only the parent's next run would have moved the children to a new one.
+func (j *jobs) cancelRevived(ctx context.Context, tx driver.Execer, batches []string) error {
+	l, d := j.l, j.q.db.Dialect
+	table, _ := schema.BatchTables(l.Name)
+	column := j.q.batchColumn(l)
+	pending := fmt.Sprintf("t.%s IS NULL AND t.%s IS NULL", l.Q(schema.RoleProcessedAt), l.Q(schema.RoleFinalState))
+	var found, locked []any
+	for part := range slices.Chunk(batches, schema.RowsPerStatement(d, eraseStep)) {
+		among, args := schema.AmongBatches(d, column, part)
+		// IS TRUE rules out the index of waiting jobs, which would read the whole backlog.
+		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s) IS TRUE AND (SELECT b.finished_at FROM %s AS b WHERE b.id = %s) IS NOT NULL",
+			l.Out(schema.RoleID, "t"), l.Ref(), among, pending, schema.QuotedName(d, l.Place(), table), column)
+		err := j.runOn(ctx, tx, driver.Step{Walk: true}, text, args, func(rows driver.Rows) error {
+			found = append(found, nil)
+			return rows.Scan(&found[len(found)-1])
+		})
+		if err != nil {
+			return err
+		}
+	}
+	for part := range slices.Chunk(found, schema.RowsPerStatement(d, eraseStep)) {
+		fields := []string{l.Out(schema.RoleID, "t"), "CASE WHEN " + pending + " THEN 1 ELSE 0 END"}
+		err := j.readByID(ctx, tx, part, fields, waitForLock, func(rows driver.Rows) error {
+			var id any
+			var isPending int
+			err := rows.Scan(&id, &isPending)
+			if isPending == 1 {
+				locked = append(locked, id)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	_, err := j.q.CancelLocked(ctx, tx, locked)
+	return err
 }
 
 // CancelLocked cancels jobs of any queues, and returns their number. They must be locked and unfinished. It notifies no
