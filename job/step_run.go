@@ -98,7 +98,7 @@ func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunn
 		return err
 	}
 	repeated := false
-	stored, err := run(ctx, c, func(ctx context.Context, tx any) (entry steplog.Entry, err error) {
+	stored, err := c.runTraced(ctx, run, func(ctx context.Context, tx any) (entry steplog.Entry, err error) {
 		entry = c.Entry
 		if repeated && encoded != nil { // the call that was rolled back may have modified the cursor
 			if cursor, err = decode[V](encoded); err != nil {

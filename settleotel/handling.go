@@ -13,6 +13,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/job"
 )
@@ -36,9 +37,10 @@ type observer struct {
 
 // processSpan is the span of one handler call. The delivery's context carries it until settlement.
 type processSpan struct {
-	span  trace.Span
-	began time.Time
-	took  atomic.Int64 // the span's duration; 0 until it has ended
+	tracer trace.Tracer // for the steps of the handler
+	span   trace.Span
+	began  time.Time
+	took   atomic.Int64 // the span's duration; 0 until it has ended
 }
 
 type processSpanKey struct{}
@@ -82,7 +84,7 @@ func (t observer) Received(ctx context.Context, d *settle.Delivery) context.Cont
 
 // startProcessSpan starts the process span of a delivery and returns a context that carries it.
 func (t observer) startProcessSpan(ctx context.Context, p *place, d *settle.Delivery) context.Context {
-	h := &processSpan{began: time.Now()}
+	h := &processSpan{tracer: t.tracer, began: time.Now()}
 	ctx = t.propagator.Extract(ctx, headerCarrier(d.Headers))
 	options := []trace.SpanStartOption{
 		trace.WithSpanKind(trace.SpanKindConsumer), trace.WithTimestamp(h.began),
@@ -92,7 +94,7 @@ func (t observer) startProcessSpan(ctx context.Context, p *place, d *settle.Deli
 		options = append(options, trace.WithNewRoot(), trace.WithLinks(trace.LinkFromContext(ctx)))
 	}
 	ctx, h.span = t.tracer.Start(ctx, spanName("process", p.name), options...)
-	return context.WithValue(ctx, processSpanKey{}, h)
+	return hook.WithStepTracer(context.WithValue(ctx, processSpanKey{}, h), h)
 }
 
 // rabbitDelivery is the Native of a delivery from package rabbit, which this package does not link.

@@ -37,7 +37,8 @@
 //   - rabbitmq.destination.routing_key, rabbitmq.message.delivery_tag: on RabbitMQ
 //   - settle.type: Message.Type, the job type
 //   - settle.attempt: the attempt number, starting at 1
-//   - settle.outcome: the handler's outcome or, on a settlement span, the verdict
+//   - settle.step.name, settle.step.iteration: a step's name, and a loop's iteration, starting at 1
+//   - settle.outcome: the handler's outcome or, on a settlement span, the verdict; snooze on a step that waits
 //   - settle.cause, settle.delay: the cause, and the retry delay in seconds
 //   - error.type: panic, refused, config, no_outcome, no_event, too_many_attempts, crashed,
 //     interrupted, expired, timeout, unroutable, blocked, unconfirmed, lease_lost, cancelled,
