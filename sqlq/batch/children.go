@@ -50,13 +50,20 @@ func (p *parent) Start(ctx context.Context, children []settle.Message, keep work
 		if err := p.inheritPriority(ctx, s, tx, msgs); err != nil {
 			return err
 		}
-		_, err := s.add(ctx, tx, id, schema.NewID(), func(tx engine.Execer) error {
-			return s.queue("", p.Table.GroupValue).PublishIn(ctx, tx, msgs...)
-		})
+		_, err := s.add(ctx, tx, id, schema.NewID(), func(tx engine.Execer) error { return p.publish(ctx, s, tx, msgs) })
 		if fatal(err) == nil { // the rejection of one child would recur
 			err = settle.Permanent(err)
 		}
 		return err
+	})
+}
+
+// publish inserts the children of one call, which all have the same To. Publish middleware, such as telemetry, gets
+// their queue as the destination. The parent's queue inserts them, so an invalid To is the error of a message.
+func (p *parent) publish(ctx context.Context, s *store, tx engine.Execer, children []settle.Message) error {
+	to := s.queue("", cmp.Or(children[0].To, p.Table.GroupValue)).Place()
+	return s.db.Through(ctx, to, children, func(ctx context.Context, passed []settle.Message) error {
+		return s.queue("", p.Table.GroupValue).PublishIn(database.WithoutMiddleware(ctx), tx, passed...)
 	})
 }
 
