@@ -2,6 +2,7 @@ package app
 
 import (
 	"cmp"
+	"context"
 	"reflect"
 	"slices"
 	"sync"
@@ -28,6 +29,8 @@ type Queue interface {
 	sqlq.Queue
 	sqlq.Browser
 	schedule.Target
+	// Resume returns a dead or cancelled job to the queue, with its stored steps; see [engine.Queue.Resume].
+	Resume(ctx context.Context, id string) error
 	Database() *engine.Database
 	Retention(r sqlq.Retention) settle.Service
 }

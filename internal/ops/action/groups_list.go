@@ -79,7 +79,7 @@ func (g Groups) List(found []sqlq.TableQueue, surveyed []Group) List {
 	}
 	for _, q := range found {
 		dead, isGroup := groups[q.DeadLetter]
-		if !isGroup || dead.Kind == KindDead && g.Origin(dead.Name) == q.Name && !g.holdsNoJobs(q.Name) {
+		if !isGroup || dead.Kind == KindDead && g.Origin(dead.Name) == q.Name && !g.HoldsNoJobs(q.Name) {
 			add(q.Name, q.DeadLetter)
 			continue
 		}
@@ -99,7 +99,7 @@ func (g Groups) List(found []sqlq.TableQueue, surveyed []Group) List {
 			delete(entries, name)
 			continue
 		}
-		e.IsPaired = e.Origin != "" && !g.holdsNoJobs(e.Origin) && entries[e.Origin].DeadLetter == ""
+		e.IsPaired = e.Origin != "" && !g.HoldsNoJobs(e.Origin) && entries[e.Origin].DeadLetter == ""
 		if e.IsPaired {
 			add(e.Origin, name)
 		}

@@ -48,9 +48,9 @@ func (f Filter) Scope(group string, state sqlq.JobState) Scope {
 		return Scope{Covered: AllRows}
 	case state == sqlq.JobCompleted:
 		return Scope{AllRows &^ doubted, doubted, why}
-	case f.holdsNoJobs(group) && isNamed && f.Changes:
+	case f.HoldsNoJobs(group) && isNamed && f.Changes:
 		return Scope{Skipped: AllRows, Reason: "it holds dead letters"}
-	case f.holdsNoJobs(group):
+	case f.HoldsNoJobs(group):
 		return Scope{}
 	case isNamed && !f.HasRecord: // a queue may have a name like "purge_dead"
 		return Scope{Covered: AllRows}
@@ -90,7 +90,7 @@ func (g Groups) doubt(group string) (Rows, string) {
 		return NoRows, ""
 	case !g.HasRecord:
 		return AllRows, "it is not recorded as a queue or as a dead-letter group"
-	case g.holdsNoJobs(group), g.MovesRows: // SQL that moves a row sets no final state
+	case g.HoldsNoJobs(group), g.MovesRows: // SQL that moves a row sets no final state
 		return Unmarked, "it is not recorded as a queue or as a dead-letter group, and has rows without a final state"
 	}
 	return NoRows, ""
@@ -102,7 +102,7 @@ func (g Groups) deadLetters(group string) Rows {
 	switch {
 	case g.Consumed[group]:
 		return NoRows
-	case g.holdsNoJobs(group):
+	case g.HoldsNoJobs(group):
 		return AllRows
 	case g.HasRecord:
 		return Marked
@@ -112,13 +112,13 @@ func (g Groups) deadLetters(group string) Rows {
 	return NoRows
 }
 
-// holdsNoJobs reports whether a group has no consumer, and is a recorded or a default dead-letter group.
-func (g Groups) holdsNoJobs(group string) bool {
+// HoldsNoJobs reports whether a group has no consumer, and is a recorded or a default dead-letter group.
+func (g Groups) HoldsNoJobs(group string) bool {
 	return !g.Consumed[group] && (len(g.Owners[group]) > 0 || strings.HasSuffix(group, DeadSuffix))
 }
 
 func (g Groups) isRecorded(group string) bool {
-	return g.Consumed[group] || len(g.Owners[group]) > 0 || g.Declared[group] && !g.holdsNoJobs(group)
+	return g.Consumed[group] || len(g.Owners[group]) > 0 || g.Declared[group] && !g.HoldsNoJobs(group)
 }
 
 func (g Groups) isBoth(group string) bool { return g.Consumed[group] && len(g.Owners[group]) > 0 }
