@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"slices"
 	"strings"
@@ -12,8 +13,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ops/symptom"
-	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
@@ -30,6 +30,8 @@ const (
 	purgeTimeout = 5 * time.Second
 	// The time between two purges of a subscription is Options.Keep, within these bounds.
 	minPurgeEvery, maxPurgeEvery = 100 * time.Millisecond, time.Minute
+
+	purgeFailure = "inbox: purge failed; will retry"
 )
 
 // purger is the state that the purges of an inbox share.
@@ -82,26 +84,21 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 
 	ctx, end := context.WithCancel(context.WithoutCancel(ctx))
 	var loop sync.WaitGroup
+	every := min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery)
+	purging := chore.Chore{
+		Every: every, AtStart: more || b.db.Refuses(err), Source: b.Name(), Problem: "Deleting old ids keeps failing.",
+		Logger: b.log, Log: chore.Messages{Level: slog.LevelWarn, Failed: purgeFailure},
+	}
+	var at purgePosition
 	loop.Go(func() {
-		every := min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery)
-		pause := every
-		if more || b.db.Refuses(err) {
-			pause = 0
-		}
-		failures := symptom.NewReporter(ctx)
-		defer failures.Set()
-		var at purgePosition
-		for ctxtime.Sleep(ctx, pause) {
+		purging.Run(ctx, func(ctx context.Context, round *chore.Round) error {
 			if at.NextRound(every) || at.CheapToRepeat() {
 				at = purgePosition{}
 			}
 			_, err := b.purgeFrom(ctx, b.o.Keep, &at)
-			failures.Result(b.Name(), "Deleting old ids keeps failing.", err)
-			if ctx.Err() == nil {
-				b.purgeFailed(err)
-			}
-			pause = at.Pause(every)
-		}
+			round.Pause = at.Pause(every)
+			return err
+		})
 	})
 	return func() {
 		end()
@@ -111,7 +108,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 
 func (b *Box[T]) purgeFailed(err error) {
 	if err != nil {
-		b.log.Warn("inbox: purge failed; will retry", "error", err)
+		b.log.Warn(purgeFailure, "error", err)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -236,22 +237,19 @@ func (s *session) claim(ctx context.Context, buf []*settle.Delivery) (int, error
 // purge periodically deletes the finished records that are older than Keep.
 func (s *session) purge(ctx context.Context) {
 	every := min(max(s.Keep/10, minWait), maxPurgeInterval)
-	failures := symptom.NewReporter(ctx)
-	defer failures.Set()
 	var at purgePosition
-	for {
-		_, err := s.Box.purgeFrom(ctx, s.Keep, s.Done == OnMark, &at)
-		failures.Result(s.Name(), "Deleting finished records keeps failing.", err)
-		if err != nil && ctx.Err() == nil {
-			s.Box.log.report(slog.LevelWarn, "purge failed; retrying", 1, "", err)
-		}
-		if !ctxtime.Sleep(ctx, at.Pause(every)) {
-			return
-		}
+	purging := chore.Chore{AtStart: true, Source: s.Name(), Problem: "Deleting finished records keeps failing."}
+	purging.Run(ctx, func(ctx context.Context, round *chore.Round) error {
 		if at.NextRound(every) || at.CheapToRepeat() {
 			at = purgePosition{}
 		}
-	}
+		_, err := s.Box.purgeFrom(ctx, s.Keep, s.Done == OnMark, &at)
+		if err != nil && ctx.Err() == nil {
+			s.Box.log.report(slog.LevelWarn, "purge failed; retrying", 1, "", err)
+		}
+		round.Pause = at.Pause(every)
+		return err
+	})
 }
 
 // detached returns a context that ends after limit, or stopGrace after ctx has ended.

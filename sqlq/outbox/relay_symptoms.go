@@ -6,47 +6,43 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/ops/symptom"
-	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/util/outage"
 )
 
 // This file reports records that do not leave the outbox while the relay itself works.
 
 const watchEvery = 30 * time.Second
 
-var headTask = outage.Task{Name: "reading the first record of the outbox", Effect: "unsent records and dead letters are not reported"}
-
 // watchHead reports a finding for as long as the same record is the first of those that meet a condition.
 // describe returns the finding's text, or "" if there is nothing to report.
 func (s *session) watchHead(ctx context.Context, condition, severity string, describe func(head) string) {
-	reporter := symptom.NewReporter(ctx)
-	defer reporter.Set()
 	var last head
 	var since time.Time
-	var check outage.Check
-	logger := s.Box.o.Logger.With("outbox", s.Box.name)
-	for ctxtime.Sleep(ctx, watchEvery) {
-		read, cancel := context.WithTimeout(ctx, defaultTimeout)
-		first, err := s.Box.readHead(read, s.t, condition)
-		cancel()
-		check.Record(ctx, logger, headTask, err)
+	chore.Chore{
+		Every: watchEvery, Logger: s.Box.o.Logger.With("outbox", s.Box.name),
+		Name: "reading the first record of the outbox", Effect: "unsent records and dead letters are not reported",
+	}.Run(ctx, func(ctx context.Context, round *chore.Round) error {
+		ctx, cancel := context.WithTimeout(ctx, defaultTimeout)
+		defer cancel()
+		first, err := s.Box.readHead(ctx, s.t, condition)
 		if err != nil {
-			continue
+			return err
 		}
 		text := describe(first)
 		if first.id == "" || text == "" || first.id != last.id || first.due != last.due {
 			last = first
 			since = time.Now()
-			reporter.Set()
-			continue
+			round.Findings.Set()
+			return nil
 		}
 		f := symptom.Finding{Kind: symptom.Service, Severity: severity, Source: s.Name(), Since: since, Text: text}
 		if first.reason != "" {
 			f.Err = errors.New(first.reason)
 		}
-		reporter.Set(f)
-	}
+		round.Findings.Set(f)
+		return nil
+	})
 }
 
 func (s *session) watchUnsent(ctx context.Context) {
