@@ -10,9 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/ops/symptom"
-	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/internal/util/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
@@ -41,39 +40,36 @@ func (s *Scheduler) Problems(ctx context.Context) (count int, example Status, er
 	return len(all), example, err
 }
 
-var entryCheckTask = outage.Task{Name: "checking the jobs of schedules", Effect: "blocked schedules are not reported"}
-
 // reportProblems passes the entries that need attention to the runtime as one finding, until ctx ends.
 func (s *Scheduler) reportProblems(ctx context.Context, db *database.Database, logger *slog.Logger) {
-	var check outage.Check
-	var found symptom.Finding
-	reporter := symptom.NewReporter(ctx)
-	defer reporter.Set()
-	for ctxtime.Sleep(ctx, storeCheck) {
+	var since time.Time
+	chore.Chore{
+		Every: storeCheck, Logger: logger, Name: "checking the jobs of schedules", Effect: "blocked schedules are not reported",
+	}.Run(ctx, func(ctx context.Context, round *chore.Round) (err error) {
 		var count int
 		var example Status
-		var err error
 		if s.Len() > 0 {
-			call, end := database.Admit(ctx, db, admission.Chore, cmp.Or(s.Table, defaultTable), callTimeout)
+			ctx, end := database.Admit(ctx, db, admission.Chore, cmp.Or(s.Table, defaultTable), callTimeout)
+			defer end()
 			err = panics.Call("schedule: the When or To of an entry", func() (err error) {
-				count, example, err = s.Problems(call)
+				count, example, err = s.Problems(ctx)
 				return err
 			})
-			end()
 		}
-		switch check.Record(ctx, logger, entryCheckTask, err); {
+		switch {
 		case err != nil: // the last finding stays
 		case count == 0:
-			found = symptom.Finding{}
-			reporter.Set()
+			since = time.Time{}
+			round.Findings.Set()
 		default:
-			found = symptom.Finding{
-				Kind: symptom.Service, Source: s.Name(), Name: symptom.EntriesName(s.Name()), Since: cmp.Or(found.Since, time.Now()),
+			since = cmp.Or(since, time.Now())
+			round.Findings.Set(symptom.Finding{
+				Kind: symptom.Service, Source: s.Name(), Name: symptom.EntriesName(s.Name()), Since: since,
 				Severity: symptom.Warning, Text: symptom.EntriesText(count, example.Name, example.Blocked),
-			}
-			reporter.Set(found)
+			})
 		}
-	}
+		return err
+	})
 }
 
 // addJobs completes the status of each entry from its runs, with one query for each queue table.

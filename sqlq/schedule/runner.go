@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/util/outage"
@@ -113,57 +114,43 @@ const (
 
 var backoff = settle.Backoff{Base: 2 * firstWait, Max: 5 * time.Second, Min: firstWait}
 
-func (r *runner) run(ctx context.Context) error {
+// run polls until ctx ends. It returns an error only if the scheduler cannot start.
+func (r *runner) run(ctx context.Context) (startErr error) {
 	defer r.goroutines.Wait()
 	r.polling = true
 	began := time.Now()
 	started := false
-	var readOutage outage.Memory
 	var configErrors errorThrottle
-	for try := 1; ; try++ {
-		var wait time.Duration
-		var err error
+	chore.Chore{
+		AtStart: true, Wake: r.wake, Backoff: backoff.Delay, Logger: r.Logger,
+		Log:   chore.Messages{Level: slog.LevelWarn, Failed: "schedule: reading the table failed; retrying", Recovered: "schedule: database recovered"},
+		Quiet: func(err error) bool { return errors.As(err, new(*settle.ConfigError)) }, // the round logs it
+	}.Run(ctx, func(ctx context.Context, round *chore.Round) (err error) {
 		if started {
-			wait, err = r.poll(ctx)
+			round.Pause, err = r.poll(ctx)
 		} else {
-			wait, err = r.start(ctx)
+			round.Pause, err = r.start(ctx)
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
 		r.reportHealth(ctx, err)
-		var config *settle.ConfigError
-		switch {
+		switch config, isConfig := errors.AsType[*settle.ConfigError](err); {
 		case err == nil:
 			if !started {
 				r.warnAtStart(ctx)
 			}
 			started = true
-			try = 0
 			configErrors.lastErr = nil
-			if after := readOutage.Ends(); after > 0 {
-				r.Logger.InfoContext(ctx, "schedule: database recovered", "after", after)
-			}
-		case !started && (errors.As(err, &config) && !config.Transient || time.Since(began) >= r.StartTimeout && !r.outwaits(ctx, err)):
-			return err
-		default:
-			switch first := readOutage.Begins(); {
-			case errors.As(err, &config):
-				if configErrors.allow(err) {
-					r.Logger.ErrorContext(ctx, "schedule: blocked by a configuration error; retrying", "error", err)
-				}
-			case first:
-				r.Logger.WarnContext(ctx, "schedule: reading the table failed; retrying", "error", err)
-			}
-			wait = backoff.Delay(try)
+		case !started && (isConfig && !config.Transient || time.Since(began) >= r.StartTimeout && !r.outwaits(ctx, err)):
+			round.Last = true
+			startErr = err
+		case isConfig && configErrors.allow(err):
+			r.Logger.ErrorContext(ctx, "schedule: blocked by a configuration error; retrying", "error", err)
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-r.wake:
-		case <-time.After(wait):
-		}
-	}
+		return err
+	})
+	return startErr
 }
 
 // start runs the start-up checks and the first poll.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/util/logs"
@@ -123,11 +124,11 @@ func (w *storeWorker) checkTable(ctx context.Context) error {
 
 // enqueueDue polls and enqueues until ctx ends.
 func (w *storeWorker) enqueueDue(ctx context.Context, report func(error)) {
-	var failing outage.Memory
 	var opened bool
-	var failures int
-	for {
-		var pause time.Duration
+	chore.Chore{
+		AtStart: true, Backoff: backoff.Delay, Logger: w.logger.With("table", w.tableName()),
+		Log: chore.Messages{Level: slog.LevelError, Failed: "schedule: store failed; retrying", Recovered: "schedule: store recovered"},
+	}.Run(ctx, func(ctx context.Context, round *chore.Round) error {
 		from := w.locked.from()
 		outlook, err := w.poll(ctx, from)
 		if err == nil {
@@ -135,35 +136,20 @@ func (w *storeWorker) enqueueDue(ctx context.Context, report func(error)) {
 				report(nil) // a restart may meet a bad row in its first batch
 			}
 			opened = true
-			pause, err = w.act(ctx, from, outlook)
+			round.Pause, err = w.act(ctx, from, outlook)
 			if w.locked.delay > 0 {
-				pause = min(pause, time.Until(w.locked.until))
+				round.Pause = min(round.Pause, time.Until(w.locked.until))
 			}
 		}
 		switch {
 		case ctx.Err() != nil:
-			return
-		case err == nil:
-			failures = 0
-			report(nil)
-			if after := failing.Ends(); after > 0 {
-				w.logger.InfoContext(ctx, "schedule: store recovered", "table", w.tableName(), "after", after)
-			}
+		case err != nil && opened && database.Reachable(ctx, w.db):
+			report(symptom.Tolerate(err))
 		default:
-			failures++
-			pause = backoff.Delay(failures)
-			if failing.Begins() {
-				w.logger.ErrorContext(ctx, "schedule: store failed; retrying", "error", err)
-			}
-			if opened && database.Reachable(ctx, w.db) {
-				err = symptom.Tolerate(err)
-			}
 			report(err)
 		}
-		if !ctxtime.Sleep(ctx, pause) {
-			return
-		}
-	}
+		return err
+	})
 }
 
 func (w *storeWorker) poll(ctx context.Context, from time.Time) (outlook storeOutlook, err error) {
@@ -206,10 +192,7 @@ func (w *storeWorker) act(ctx context.Context, from time.Time, outlook storeOutl
 	return storeGather, err
 }
 
-var (
-	storeRetryTask = outage.Task{Name: "retrying stored schedules", Effect: "schedules that have failed are not enqueued"}
-	storeCheckTask = outage.Task{Name: "counting the problems of stored schedules", Effect: "they are not reported"}
-)
+var storeRetryTask = outage.Task{Name: "retrying stored schedules", Effect: "schedules that have failed are not enqueued"}
 
 // retryFailed retries a few failed rows in each storePoll, and whole batches while they succeed. A failure
 // that concerns all rows therefore causes little load, however many there are.
@@ -234,33 +217,31 @@ func (w *storeWorker) retryFailed(ctx context.Context) {
 
 // reportProblems passes the schedules that need attention to the runtime as one finding, until ctx ends.
 func (w *storeWorker) reportProblems(ctx context.Context) {
-	var check outage.Check
 	// Each severity has its own start, so that an old warning does not make a brief failure urgent.
 	since := make(map[string]time.Time)
-	reporter := symptom.NewReporter(ctx)
-	defer reporter.Set()
-	for pause := storeCheck; ctxtime.Sleep(ctx, pause); {
-		began := time.Now()
-		call, end := database.Admit(ctx, w.db, admission.Chore, w.tableName(), callTimeout)
-		count, example, err := w.Problems(call)
-		end()
-		pause = min(max(storeCheck, storeCheckRest*time.Since(began)), maxStoreCheck)
-		check.Record(ctx, w.logger, storeCheckTask, err)
+	chore.Chore{
+		Every: storeCheck, Logger: w.logger, Name: "counting the problems of stored schedules", Effect: "they are not reported",
+	}.Run(ctx, func(ctx context.Context, round *chore.Round) error {
+		ctx, end := database.Admit(ctx, w.db, admission.Chore, w.tableName(), callTimeout)
+		defer end()
+		count, example, err := w.Problems(ctx)
+		round.Pause = min(max(storeCheck, storeCheckRest*time.Since(round.Began)), maxStoreCheck)
 		switch {
 		case err != nil: // the last finding stays
 		case count == 0:
 			clear(since)
-			reporter.Set()
+			round.Findings.Set()
 		default:
 			severity := symptom.StoreSeverity(example.Err != nil || example.Overdue)
 			if severity != symptom.Urgent {
 				delete(since, symptom.Urgent)
 			}
 			since[severity] = cmp.Or(since[severity], time.Now())
-			reporter.Set(symptom.Finding{
+			round.Findings.Set(symptom.Finding{
 				Kind: symptom.Service, Severity: severity, Source: w.Name(), Since: since[severity],
 				Text: symptom.StoreText(count, example.Name), Err: cmp.Or(example.Problem(), errors.New("it has just changed")),
 			})
 		}
-	}
+		return err
+	})
 }
