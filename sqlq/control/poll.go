@@ -3,11 +3,13 @@ package control
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/ops/symptom"
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
@@ -70,38 +72,24 @@ func (p *poller) wake() {
 }
 
 func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}, slowness *symptom.Reporter) {
-	ticker := time.NewTicker(pollEvery)
-	defer ticker.Stop()
-	var failing outage.Memory
 	defer slowness.Set()
-	for {
-		select {
-		case <-ticker.C:
-		case <-kick:
-		case <-ctx.Done():
-			return
-		}
+	chore.Chore{
+		Every: pollEvery, Wake: kick, Logger: c.logger,
+		Log: chore.Messages{Level: slog.LevelWarn, Failed: "control: reading pauses and limits failed; retrying", Recovered: "control: database recovered"},
+	}.Run(ctx, func(ctx context.Context, round *chore.Round) error {
 		p.mu.Lock()
 		gates := slices.Clone(p.gates)
 		p.mu.Unlock()
 		if len(gates) == 0 { // the poller is about to be stopped
-			continue
+			round.Last = true
+			return nil
 		}
-		began := time.Now()
 		call, end := database.Admit(gates[0].values.AddTo(ctx), c.store.DB, admission.Poll, c.store.Name, callTimeout)
 		err := c.poll(call, gates)
 		end()
-		took := time.Since(began)
+		took := time.Since(round.Began)
 		if ctx.Err() != nil {
-			return
-		}
-		if err != nil && failing.Begins() {
-			c.logger.Warn("control: reading pauses and limits failed; retrying", "error", err)
-		}
-		if err == nil {
-			if after := failing.Ends(); after > 0 {
-				c.logger.Info("control: database recovered", "after", after)
-			}
+			return nil
 		}
 		for _, g := range gates {
 			g.report(&g.pollErr, err)
@@ -112,7 +100,9 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}, slow
 			slow = fmt.Errorf("a short query took %v, including its wait for a connection; check the server's load and locks, and the size of the pool", took.Round(time.Second))
 		}
 		slowness.Warn(c.store.Source, "The database is slow, so jobs are delayed.", slow)
-	}
+		round.Pause -= time.Since(round.Began) // a slow poll must not delay the next change further
+		return err
+	})
 }
 
 // poll ends the pauses that have run out, and loads the queues that have changed.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"log/slog"
 	"maps"
 	mathrand "math/rand/v2"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/util/ctxtime"
@@ -205,28 +207,29 @@ func (c *Control) startReporter(consumes bool) (stop func()) {
 
 // run reports until ctx ends, and once more after that. Only writes interrupts a write.
 func (r *reporter) run(ctx, writes context.Context) {
-	var failing outage.Memory
-	for r.sample(ctx); ctx.Err() == nil; r.sample(ctx) {
-		err := r.write(r.reports.withValues(writes))
-		r.noteResult(err)
-		r.reports.failing.Store(err != nil)
-		if err == nil {
-			failing.Ends()
-		} else if failing.Begins() {
-			r.logger.Warn("control: writing the worker report failed; retrying", "error", err,
-				"hint", "consuming is not affected, but this process is listed as lost; reports need INSERT, UPDATE and DELETE, or set Options.DisableReports")
-		}
-		next := time.Now().Add(reportEvery)
-		if len(r.pending) > 0 && err == nil { // another process writes at the same moment
-			next = next.Add(mathrand.N(time.Second))
-		}
+	var err error      // of the last write
+	var next time.Time // of the next write
+	var now time.Time  // the database's time when the last round ended
+	chore.Chore{AtStart: true, Logger: r.logger, Log: chore.Messages{
+		Level: slog.LevelWarn, Failed: "control: writing the worker report failed; retrying",
+		Hint: "consuming is not affected, but this process is listed as lost; reports need INSERT, UPDATE and DELETE, or set Options.DisableReports",
+	}}.Run(ctx, func(ctx context.Context, round *chore.Round) error {
 		// Counts are also taken at the end of each step, so that they fall into the right one.
-		now := r.store.now()
-		if left := slotAt(Hour, now).start().Add(rings[Hour].step).Sub(now); left < time.Until(next) && ctxtime.Sleep(ctx, left) {
+		if round.Began.Before(next) {
 			r.collect(now)
+		} else if r.sample(ctx); ctx.Err() == nil {
+			err = r.write(r.reports.withValues(writes))
+			r.noteResult(err)
+			r.reports.failing.Store(err != nil)
+			next = time.Now().Add(reportEvery)
+			if len(r.pending) > 0 && err == nil { // another process writes at the same moment
+				next = next.Add(mathrand.N(time.Second))
+			}
 		}
-		ctxtime.Sleep(ctx, time.Until(next))
-	}
+		now = r.store.now()
+		round.Pause = min(time.Until(next), slotAt(Hour, now).start().Add(rings[Hour].step).Sub(now))
+		return err
+	})
 	r.worker.State = WorkerStopped
 	for try := 1; (r.write(r.reports.withValues(writes)) != nil || len(r.pending) > 0 || r.overtaken) && try < 10; try++ {
 		ctxtime.Sleep(writes, mathrand.N(time.Duration(try)*20*time.Millisecond))

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
@@ -98,21 +98,18 @@ func (g *queueGate) syncClass() admission.Class {
 	return admission.Claim
 }
 
-var sweepTask = outage.Task{Name: "deleting expired usage of limits", Effect: "the control table grows"}
-
 // sweep deletes expired rows until ctx ends. It has its own goroutine, because many keys make it too
 // slow to run between renewals.
 func (g *queueGate) sweep(ctx context.Context) {
-	var check outage.Check
-	for ctx.Err() == nil {
-		admitted, leave := database.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, 0)
-		call, cancel := context.WithTimeout(admitted, sweepEvery)
-		err := g.control.store.sweep(call, g.queueID)
-		cancel()
-		leave()
-		check.Record(ctx, g.member.Logger, sweepTask, err)
-		ctxtime.Sleep(ctx, sweepEvery)
-	}
+	chore.Chore{
+		Every: sweepEvery, AtStart: true, Logger: g.member.Logger, Name: "deleting expired usage of limits", Effect: "the control table grows",
+	}.Run(ctx, func(ctx context.Context, _ *chore.Round) error {
+		ctx, leave := database.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, 0)
+		defer leave()
+		ctx, cancel := context.WithTimeout(ctx, sweepEvery)
+		defer cancel()
+		return g.control.store.sweep(ctx, g.queueID)
+	})
 }
 
 // dueScopes forgets unused scopes. It returns up to maxIDs scopes that need a sync, and when the
