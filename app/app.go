@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -60,7 +61,8 @@ type App[Q Queue] struct {
 	queuesMu sync.Mutex // guards queues
 	queues   map[string]*consumed
 
-	enqueued enqueuedQueues
+	enqueued    enqueuedQueues
+	usesSignals atomic.Bool // the router has a signal or a mailbox
 }
 
 // New returns an app that keeps its jobs in db. It does no I/O: call [App.Migrate] to create the tables.

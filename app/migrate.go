@@ -39,6 +39,9 @@ func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
 	if batch.ChildrenOf(a.batches.Batches).IsUsed() {
 		sets = append(sets, a.ChildMigrations())
 	}
+	if a.usesSignals.Load() {
+		sets = append(sets, a.SignalMigrations())
+	}
 	timeout := cmp.Or(a.Runtime.StartTimeout, hook.DefaultStartTimeout)
 	var deadline time.Time // of the retries; an index build can take longer
 	retry := outage.Retry{
@@ -68,8 +71,8 @@ func isOutage(db *engine.Database, err error) bool {
 }
 
 // Migrations returns the steps that Migrate applies, with one set per kind of table. To apply them with
-// your own tool, pass them to [sqlq.Combine]. They omit a schedule store and the table for child jobs, so
-// that adding one renumbers nothing; append the store's Migrations or [App.ChildMigrations] yourself.
+// your own tool, pass them to [sqlq.Combine]. They omit what only some apps need, so that adding it renumbers
+// nothing. Append a schedule store's Migrations, [App.ChildMigrations] or [App.SignalMigrations] yourself.
 func (a *App[Q]) Migrations() []sqlq.Migrations {
 	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
 	if a.table.Batch != "" {
@@ -86,4 +89,10 @@ func (a *App[Q]) Migrations() []sqlq.Migrations {
 // job type.
 func (a *App[Q]) ChildMigrations() sqlq.Migrations {
 	return batch.ChildrenOf(a.batches.Batches).Migrations()
+}
+
+// SignalMigrations returns the step that builds the index of signals and mailbox messages. Migrate applies it after
+// Router.Use of a signal or a mailbox. Without it, each wait reads the unread signals of all jobs.
+func (a *App[Q]) SignalMigrations() sqlq.Migrations {
+	return engine.SignalMigrations(engine.NewQueue(a.db.Database(), a.table))
 }

@@ -35,6 +35,7 @@ type workflowHost[Q Queue] struct{ a *App[Q] }
 // signal consume it, and no pause or limit of its job's queue holds it back.
 func (h workflowHost[Q]) Accept(name string, check func(*settle.Delivery) (json.RawMessage, error)) {
 	a := h.a
+	a.usesSignals.Store(true)
 	table := engine.NewQueue(a.db.Database(), a.table)
 	handler := settle.Handler(func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		signal := workflow.SignalOf(name, d)

@@ -30,7 +30,7 @@ func migrationText(t *testing.T, pattern string) string {
 func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 	t.Chdir(t.TempDir())
 	files := initFiles(t, "-tables", "all", "-baseline")
-	assert.Len(t, files, 2*12)
+	assert.Len(t, files, 2*13)
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
@@ -45,6 +45,7 @@ func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 	assert.Empty(t, missing)
 	assert.NotContains(t, migrationText(t, "*_jobs_baseline_v16.up.sql"), `"jobs_claim"`)
 	assert.Contains(t, migrationText(t, "*_stored_schedules_baseline_v23.up.sql"), "CREATE TABLE")
+	assert.Contains(t, migrationText(t, "*_jobs_signals_index_v27.up.sql"), "CREATE INDEX")
 
 	assert.Empty(t, initFiles(t, "-tables", "all", "-baseline"))
 	assert.Empty(t, initFiles(t, "-tables", "all"))

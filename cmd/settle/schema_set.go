@@ -23,7 +23,7 @@ import (
 
 const (
 	storeKind    = "stored-schedule"
-	tableKinds   = "queue,batch,outbox,inbox,schedule,control," + storeKind + ",children,steps" // those of -tables all
+	tableKinds   = "queue,batch,outbox,inbox,schedule,control," + storeKind + ",children,steps,signals" // those of -tables all
 	tableChoices = "all (" + tableKinds + "), or some of those"
 )
 
@@ -94,6 +94,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 		"batch":    s.queueTable(), // named after the job table
 		"children": s.queueTable(),
 		"steps":    s.queueTable(),
+		"signals":  s.queueTable(),
 		"outbox":   scope.prefix + "outbox",
 		"inbox":    scope.prefix + "inbox",
 		"schedule": scope.prefix + tableprefix.Schedules,
@@ -104,7 +105,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 	backend := &sqlBackend{db: db}
 	var steps sqlq.Migrations
 	switch kind {
-	case "queue", "batch", "children", "steps":
+	case "queue", "batch", "children", "steps", "signals":
 		t, err := withColumns(sqlq.Jobs(name, "queue"), s.columns)
 		if err != nil {
 			return nil, err
@@ -120,6 +121,8 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 			steps = batch.ChildrenOf(batches).Migrations()
 		case "steps":
 			steps = engine.StepRowsMigrations(queue)
+		case "signals":
+			steps = engine.SignalMigrations(queue)
 		default:
 			steps = queue.Migrations()
 		}
@@ -136,7 +139,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 	default:
 		return nil, usageErrorf("-tables %s: unknown kind; use %s", item, tableChoices)
 	}
-	if steps == nil || table == "" {
+	if len(steps) == 0 || table == "" {
 		return nil, usageErrorf("-tables %s: invalid table; write TABLE or SCHEMA.TABLE", item)
 	}
 	return &tableItem{kind: kind, name: name, version: version, steps: steps}, nil

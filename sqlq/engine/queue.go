@@ -279,6 +279,14 @@ func (q *Queue) Migrations() sqlq.Migrations {
 	return migrate.QueueMigrations(&q.table, q.db.Dialect)
 }
 
+// SignalMigrations returns the step that indexes the signals in a job table. It is meant for package app.
+func SignalMigrations(jobs *Queue) sqlq.Migrations {
+	if jobs.invalid != nil {
+		return database.NoMigrations(jobs.db, jobs.invalid)
+	}
+	return migrate.SignalMigrations(&jobs.table, jobs.db.Dialect)
+}
+
 // Diff returns the SQL that brings the table up to date: missing columns, missing indexes and wider
 // types. It returns "" if the table is up to date, and the SQL that creates it if it is missing.
 // Diff changes nothing.

@@ -38,7 +38,11 @@ func (d dialect) AddIndex(l *schema.Layout, i *schema.Index) (text string, alone
 	if i.Unique {
 		kind = "UNIQUE INDEX"
 	}
-	return fmt.Sprintf("CREATE %s %s ON %s %s ALGORITHM=INPLACE LOCK=NONE", kind, quote(indexName(l.Name, i.Suffix)), l.Ref(), indexColumns(&l.Table, i)), false
+	columns := indexColumns(&l.Table, i)
+	if i.Where != "" { // the index has all rows, and no claim depends on its order
+		columns = fittedColumns(l, i.Columns...)
+	}
+	return fmt.Sprintf("CREATE %s %s ON %s %s ALGORITHM=INPLACE LOCK=NONE", kind, quote(indexName(l.Name, i.Suffix)), l.Ref(), columns), false
 }
 
 // DropIndex implements schema.Dialect.

@@ -78,9 +78,19 @@ const maxIndexedBytes, keyPrefix = 3072, 191
 
 // CreateKeyLookup indexes a prefix of a column that cannot be indexed as a whole.
 func (dialect) CreateKeyLookup(l *schema.Layout) string {
-	column := l.Q(schema.RoleKey)
-	if c := l.Column(schema.RoleKey); c.Bytes > maxIndexedBytes || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
-		column += fmt.Sprintf("(%d)", min(keyPrefix, c.Bytes/4))
+	return fmt.Sprintf("CREATE INDEX %s ON %s %s LOCK=NONE", quote(indexName(l.Name, keylookup.Suffix)), l.Ref(), fittedColumns(l, schema.RoleKey))
+}
+
+// fittedColumns returns the column list of an index. It has a prefix of each column that exceeds its share of an entry.
+func fittedColumns(l *schema.Layout, roles ...schema.Role) string {
+	var all []string
+	for _, r := range roles {
+		column := l.Q(r)
+		c := l.Column(r)
+		if int(c.Bytes) > maxIndexedBytes/len(roles) || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
+			column += fmt.Sprintf("(%d)", min(keyPrefix, c.Bytes/4))
+		}
+		all = append(all, column)
 	}
-	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) LOCK=NONE", quote(indexName(l.Name, keylookup.Suffix)), l.Ref(), column)
+	return "(" + strings.Join(all, ", ") + ")"
 }

@@ -35,6 +35,10 @@ func (dialect) PayloadContains(_ schema.Column, ref, param string, withoutDots b
 	return fmt.Sprintf("instr(%s, %s) > 0", schema.WithoutDots("CASE WHEN octet_length('a') = 1 THEN "+ref+" END", withoutDots), param)
 }
 
+// HasPrefix avoids LIKE. If an index has that operator, a connection with PRAGMA case_sensitive_like cannot read
+// the database.
+func (dialect) HasPrefix(ref, prefix string) string { return ref + " GLOB '" + prefix + "*'" }
+
 // WalkedCompleted needs no hint.
 func (dialect) WalkedCompleted(l *schema.Layout) string { return l.Ref() + " AS t" }
 

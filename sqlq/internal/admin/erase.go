@@ -331,10 +331,8 @@ func (e *erasure) read(ctx context.Context, tx driver.Execer, ids []any, lock bo
 	}
 	var hasChildren, hasSignals sql.NullInt64
 	if e.mayHaveDependents() {
-		anySignal := func(rows string) string { return "(SELECT 1 FROM " + rows + " LIMIT 1) IS NOT NULL" }
-		unfinished, completed := e.signalRows()
 		fields = append(fields, "CASE WHEN "+schema.HasChildren("t."+l.Q(schema.RoleSteps))+" THEN 1 END",
-			"CASE WHEN "+anySignal(unfinished)+" OR "+anySignal(completed)+" THEN 1 END")
+			"CASE WHEN "+anySignal(l)+" THEN 1 END")
 		dest = append(dest, &hasChildren, &hasSignals)
 	}
 	inGroups, args := e.inGroups()

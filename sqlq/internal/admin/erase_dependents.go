@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -28,13 +28,41 @@ func (e *erasure) mayHaveDependents() bool {
 	return !e.dead && e.l.Has(schema.RoleSteps) && e.l.Has(schema.RoleGroup) && e.l.Has(schema.RoleKey)
 }
 
-// signalRows selects the table's signals s. The unfinished and the completed ones have separate indexes. The range lets
-// an index find their queues under any collation.
-func (e *erasure) signalRows() (unfinished, completed string) {
+// signalRanges returns conditions that together select the signals s, and that the indexes of every job table serve.
+// The unfinished and the completed rows have separate indexes. The range finds their queues under any collation.
+func signalRanges(l *schema.Layout) []string {
+	signals := fmt.Sprintf("s.%s > 'settle' AND s.%[1]s < 'settlf' AND %s AND s.%s IS ",
+		l.Q(schema.RoleGroup), schema.IsSignal(l, "s"), l.Q(schema.RoleProcessedAt))
+	return []string{signals + "NULL", signals + "NOT NULL"}
+}
+
+// anySignal returns the condition that the table has a signal.
+func anySignal(l *schema.Layout) string {
+	var found []string
+	for _, signals := range signalRanges(l) {
+		found = append(found, fmt.Sprintf("(SELECT 1 FROM %s AS s WHERE %s LIMIT 1) IS NOT NULL", l.Ref(), signals))
+	}
+	return strings.Join(found, " OR ")
+}
+
+// signalsOf returns a query for the id and the key of the signals with one of the keys. If the table has the index of
+// signals, the query offers no other, because a planner with old statistics would prefer to read all signals.
+func (e *erasure) signalsOf(ctx context.Context, tx driver.Execer, keys []string) (string, error) {
 	l := e.l
-	rows := fmt.Sprintf("%s AS s WHERE %s > 'settle' AND %[2]s < 'settlf' AND %[2]s LIKE '%s%%' AND s.%s IS ",
-		l.Ref(), "s."+l.Q(schema.RoleGroup), workflow.SignalQueuePrefix, l.Q(schema.RoleProcessedAt))
-	return rows + "NULL", rows + "NOT NULL"
+	db := e.q.db
+	_, isIndexed, err := db.Dialect.IndexState(database.StatementContext(ctx, db), tx, &l.Table, schema.SignalIndex(l))
+	if err != nil {
+		return "", fmt.Errorf("reading the table's indexes: %w", err)
+	}
+	parts := signalRanges(l)
+	if isIndexed {
+		parts = []string{schema.IsSignal(l, "s")}
+	}
+	for i, signals := range parts {
+		parts[i] = fmt.Sprintf("SELECT %s, %s FROM %s AS s WHERE %s AND s.%s IN (%s)",
+			l.Out(schema.RoleID, "s"), l.Out(schema.RoleKey, "s"), l.Ref(), signals, l.Q(schema.RoleKey), strings.Join(keys, ", "))
+	}
+	return strings.Join(parts, " UNION ALL "), nil
 }
 
 // lockDependents locks the dependents of locked rows. It sets the dependents and the obstacle of each row.
@@ -94,11 +122,11 @@ func (e *erasure) dependentsOf(ctx context.Context, tx driver.Execer, jobs []dep
 		keys[i] = fmt.Sprint(":k", i)
 		args[keys[i][1:]] = id
 	}
-	unfinished, completed := e.signalRows()
-	signals := func(rows string) string {
-		return fmt.Sprintf("SELECT %s, %s FROM %s AND s.%s IN (%s)", l.Out(schema.RoleID, "s"), l.Out(schema.RoleKey, "s"), rows, l.Q(schema.RoleKey), strings.Join(keys, ", "))
+	signals, err := e.signalsOf(ctx, tx, keys)
+	if err != nil {
+		return nil, err
 	}
-	err = e.runOn(ctx, tx, driver.Step{Walk: true}, signals(unfinished)+" UNION ALL "+signals(completed), args, func(rows driver.Rows) error {
+	err = e.runOn(ctx, tx, driver.Step{Walk: true}, signals, args, func(rows driver.Rows) error {
 		var d dependent
 		var key string
 		err := rows.Scan(&d.id, &key)

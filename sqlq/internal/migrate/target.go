@@ -48,6 +48,8 @@ type Target struct {
 	Records *sqlq.Table
 	// Includes is the target of the table's first steps, which this one makes unnecessary, or nil.
 	Includes *Target
+	// Index, if set, is all that the target adds. Another target creates the table.
+	Index *schema.Index
 }
 
 // Source names the table in errors.
@@ -56,6 +58,9 @@ func (g *Target) Source() string { return fmt.Sprintf("%s: table %q", g.Dialect,
 // TableChanges returns the statements that create the table or add its missing columns. It returns a
 // ConfigError if another kind of table has the name.
 func (g *Target) TableChanges(ctx context.Context, d schema.Dialect, ex driver.Execer) ([]string, error) {
+	if g.Index != nil {
+		return nil, nil
+	}
 	t := g.Table
 	if t.Schema == "" && g.Beside != "" {
 		var err error
@@ -255,6 +260,9 @@ func (g *Target) MissingIndexes(ctx context.Context, d schema.Dialect, db driver
 		return nil, nil
 	}
 	indexes := g.Table.AllIndexes()
+	if g.Index != nil {
+		indexes = []schema.Index{*g.Index}
+	}
 	states := make([]indexState, len(indexes))
 	catalog := &driver.Pipeline{Execer: db}
 	var reads []func(context.Context) error

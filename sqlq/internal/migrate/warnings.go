@@ -38,7 +38,7 @@ func (m *tableMigration) logIfSlow() (stop func()) {
 // may be another service's, whose jobs this process would run.
 func (m *tableMigration) warnOfOtherSchema(ctx context.Context) error {
 	d, ok := m.db.Dialect.(schema.PathSearcher)
-	if !ok || m.target.Table.Schema != "" {
+	if !ok || m.target.Table.Schema != "" || m.target.Index != nil {
 		return nil
 	}
 	return m.read(ctx, func() error {

@@ -20,6 +20,8 @@ type Index struct {
 	// Only limits a partial index to the rows that meet every condition, if the database supports
 	// that.
 	Only []Condition
+	// Where is like Only, for a condition in SQL. An index has at most one of the two.
+	Where string
 }
 
 // IndexNames names the existing indexes that serve as those of [Table.Indexes]. A name is empty if
@@ -116,6 +118,9 @@ func (i *Index) SQL(name, on string, column func(Role) string) string {
 	text := fmt.Sprintf("CREATE %s IF NOT EXISTS %s ON %s (%s)", kind, name, on, strings.Join(columns, ", "))
 	for n, c := range i.Only {
 		text += [...]string{" WHERE ", " AND "}[min(n, 1)] + c.SQL(column(c.Role))
+	}
+	if i.Where != "" {
+		text += " WHERE " + i.Where
 	}
 	return text
 }

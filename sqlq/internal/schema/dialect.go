@@ -131,6 +131,9 @@ type Dialect interface {
 	// param, which is printable ASCII. With withoutDots, it ignores the dots in the body. NULL means that the
 	// content is unknown.
 	PayloadContains(c Column, ref, param string, withoutDots bool) string
+	// HasPrefix returns the condition that the column ref begins with prefix, which has only letters and
+	// dots. A partial index can have that condition.
+	HasPrefix(ref, prefix string) string
 	// WalkedCompleted returns the table, aliased as t, for a query that reads a range of the index of
 	// completed rows.
 	WalkedCompleted(l *Layout) string

@@ -27,6 +27,9 @@ func (Plain) Index(context.Context, driver.Execer, *Layout) (IndexNames, error) 
 	return IndexNames{}, nil
 }
 
+// HasPrefix implements [Dialect].
+func (Plain) HasPrefix(ref, prefix string) string { return ref + " LIKE '" + prefix + "%'" }
+
 // Walked implements [Dialect].
 func (Plain) Walked(l *Layout) string { return l.Ref() + " AS t" }
 

@@ -11,5 +11,14 @@ func IsSignal(l *Layout, alias string) string {
 	if alias != "" {
 		group = alias + "." + group
 	}
-	return group + " LIKE '" + workflow.SignalQueuePrefix + "%'"
+	return l.d.HasPrefix(group, workflow.SignalQueuePrefix)
+}
+
+// SignalIndex returns the index of signals by their job. A table has it only if a program uses signals, and every
+// statement also works without it.
+//
+// A database without partial indexes has all rows in it. No claim or ack changes its columns. It begins with the key,
+// so that no query for the rows of a queue can choose it.
+func SignalIndex(l *Layout) *Index {
+	return &Index{Suffix: "signals", What: "signals", Columns: []Role{RoleKey, RoleGroup, RoleID}, Where: IsSignal(l, "")}
 }
