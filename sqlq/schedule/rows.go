@@ -24,12 +24,8 @@ func indexRows(all map[string]stamp) rowIndex { return rowIndex{all, slices.Sort
 
 // of returns the rows that concern an entry: its own, its siblings, and the bookkeeping of its name.
 func (x rowIndex) of(p *entryState) map[string]stamp {
-	rows := x.under(p.id, escape(p.Name+separator), startID(&p.Entry), seedRow(p.Name), targetRows(p.Name), runRows(p.Name), pauseRow(p.id),
+	return x.under(p.id, escape(p.Name+separator), startID(&p.Entry), seedRow(p.Name), targetRows(p.Name), runRows(p.Name), pauseRow(p.id),
 		lastRow(p.Name), passedRow(p.Name))
-	if at, exists := x.all[p.bridge]; exists {
-		rows[p.bridge] = at
-	}
-	return rows
 }
 
 // under returns the rows whose ids begin with one of the prefixes.

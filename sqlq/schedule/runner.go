@@ -58,13 +58,12 @@ type runner struct {
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed, ranOnStart, attempt, withoutIDs, target and the errorThrottle. Name, id, suffix, bridge and startedAt
+// parsed, ranOnStart, attempt, withoutIDs, target and the errorThrottle. Name, id, suffix and startedAt
 // are final once it has been polled.
 type entryState struct {
 	Entry
 	id     string          // the key of its row
 	suffix string          // the end of Name that separates it from another service's entry; usually empty
-	bridge string          // the id of its bridge row; usually empty
 	failed int             // consecutive failed polls
 	parsed map[string]When // the parsed spellings of its siblings
 	errorThrottle

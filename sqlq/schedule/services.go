@@ -167,11 +167,6 @@ func (r *runner) adoptSuffixes(ctx context.Context, entries []*entryState, rows 
 		}
 		p.Entry, p.suffix = p.under(suffix)
 		p.id = idOf(&p.Entry)
-		for _, c := range claims {
-			if id := bridgeRow(p.givenName()+c.suffix, p.suffix); rows.all[id] != "" {
-				p.bridge = id
-			}
-		}
 	}
 }
 
@@ -241,9 +236,6 @@ func (r *runner) claimingRows(p *entryState, rows rowIndex, types *knownTypes, n
 			added = append(added, markRows(own.Name, now)...)
 		}
 	}
-	if suffix != previousSuffix && former != nil {
-		add(bridgeRow(previous.Name, suffix), cmp.Or(rows.all[idOf(&previous)], present))
-	}
 	prefix := claimsOfSuffix(p.Name, suffix)
 	typeName := url.QueryEscape(jobType)
 	add(prefix+byType+" "+typeTrait(jobType)+" "+typeName[:min(len(typeName), maxTypeName)], present)
@@ -256,17 +248,9 @@ func (r *runner) claimingRows(p *entryState, rows rowIndex, types *knownTypes, n
 	return added
 }
 
-// bridgeMark begins the spelling in the id of a bridge row. No result of escape begins like that.
-//
-// A service that leaves the rows of a claim by target may still have processes of release 4aa82902, which go on
-// using those rows. Its bridge row keeps the two from publishing one instant twice. Both take that row for a sibling
-// with the same times, so they advance it and skip what it has passed. Every other service ignores it.
+// bridgeMark begins the spelling in the id of a bridge row. No result of escape begins like that. Schedulers
+// neither write nor obey such rows, but a table may have them. [Scheduler.Forget] deletes them with their entry.
 const bridgeMark = `\shared with `
-
-// bridgeRow returns the id of the row between the stored name that a service has left, and the service's suffix.
-func bridgeRow(left, suffix string) string {
-	return escape(left+separator) + bridgeMark + cmp.Or(suffix, suffixMark)
-}
 
 // isEntryRow reports whether id is the row of an entry, and not a bridge or other bookkeeping.
 func isEntryRow(id string) bool {

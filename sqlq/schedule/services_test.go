@@ -23,13 +23,11 @@ func (d *deployment) typed(jobType string) *runner {
 	return prepare(d.t, d.typedScheduler(jobType), &d.now)
 }
 
-// claimingByTarget returns a runner that behaves like release 4aa82902 with a queue that all services share. It
-// claims the name without a suffix, and takes the bridge of the job type "billing" for a sibling.
+// claimingByTarget returns a runner that has a claim by target without a suffix, on a queue that all services share.
 func (d *deployment) claimingByTarget(jobType string) *runner {
 	r := d.typed(jobType)
 	p := r.entries[0]
 	p.startedAt = d.now
-	p.bridge = bridgeRow("cleanup", suffixMark+typeTrait("billing"))
 	id := claimsOfSuffix("cleanup", "") + r.targetTrait(p) + " " + typeTrait(jobType) + " " + r.targetTrait(p)
 	require.NoError(d.t, r.insertMissing(d.t.Context(), [][]any{{id, formatTime(d.now)}}))
 	pollOnce(d.t, r)
@@ -43,25 +41,45 @@ func (d *deployment) nextRuns(runners ...*runner) []string {
 	return published(d.t, d.db.Database())[before:]
 }
 
-func TestServices_SeparateInARollingUpgradeWithoutDuplicates(t *testing.T) {
+// separated returns two services that have shared one claim by target, and now have their own rows.
+func (d *deployment) separated() (shop, billing *runner) {
+	oldShop, oldBilling := d.claimingByTarget("shop"), d.claimingByTarget("billing")
+	require.Equal(d.t, []string{"billing"}, d.nextRuns(oldBilling, oldShop))
+	shop, billing = d.typed("shop"), d.typed("billing")
+	d.pollAll(0, shop, billing)
+	return shop, billing
+}
+
+func TestServices_SeparateWithoutABridgeRow(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		d := deploy(t, open())
-		oldShop, oldBilling := d.claimingByTarget("shop"), d.claimingByTarget("billing")
-		require.Equal(t, []string{"billing"}, d.nextRuns(oldBilling, oldShop))
-
-		shop, billing := d.typed("shop"), d.typed("billing")
-		d.pollAll(0, shop, billing)
-		assert.Equal(t, []string{"billing"}, d.nextRuns(oldBilling, billing))
-		assert.Equal(t, []string{"billing"}, d.nextRuns(billing, oldBilling))
-		assert.Equal(t, []string{"shop"}, d.nextRuns(oldShop, shop, billing))
-		assert.Equal(t, []string{"shop", "billing"}, d.nextRuns(shop, oldShop, oldBilling, billing))
-
+		shop, billing := d.separated()
 		assert.Equal(t, []string{"shop", "billing"}, d.nextRuns(shop, billing))
 		restarted := d.typed("billing")
 		d.pollAll(0, restarted)
 		assert.Equal(t, []string{"billing", "shop"}, d.nextRuns(restarted, billing, shop))
-		assert.Equal(t, []string{"billing"}, d.nextRuns(restarted, oldBilling), "a rollback")
+		for id := range d.rows() {
+			assert.NotContains(t, id, bridgeMark)
+		}
+	})
+}
+
+func TestServices_IgnoreAStoredBridgeRow(t *testing.T) {
+	t.Parallel()
+	eachDatabase(t, func(t *testing.T, open func() DB) {
+		d := deploy(t, open())
+		shop, billing := d.separated()
+
+		// A service that took this row for a sibling would skip the next instant.
+		bridge := `cleanup: \shared with @` + typeTrait("billing")
+		next := formatTime(hourly.Next(d.now))
+		require.NoError(t, billing.insertMissing(t.Context(), [][]any{{bridge, next}}))
+		billing = d.typed("billing")
+		d.pollAll(0, billing)
+		assert.Equal(t, []string{"shop", "billing"}, d.nextRuns(shop, billing))
+		assert.Equal(t, []string{"billing", "shop"}, d.nextRuns(billing, shop))
+		assert.Equal(t, stamp(next), d.rows()[bridge])
 
 		operator := &Scheduler{DB: d.db}
 		all, err := operator.Status(t.Context())
@@ -69,7 +87,7 @@ func TestServices_SeparateInARollingUpgradeWithoutDuplicates(t *testing.T) {
 		require.Len(t, all, 2, "the bridge is no entry")
 		sqltest.Exec(t, d.db.Database(), "UPDATE schedules SET last_at = '2020-01-01T00:00:00Z'")
 		require.NoError(t, operator.Forget(t.Context(), all[1].Selector))
-		assert.NotContains(t, d.rows(), billing.entries[0].bridge)
+		assert.NotContains(t, d.rows(), bridge)
 		require.NoError(t, operator.Forget(t.Context(), "cleanup"))
 	})
 }

@@ -21,15 +21,13 @@ type sibling struct {
 	when  When // nil if the spelling cannot be parsed, as for a custom When
 }
 
-// siblings returns the other rows of p's name, and its bridge. It leaves out rows whose time is invalid or
+// siblings returns the other rows of p's name. It leaves out rows whose time is invalid or
 // in the future: a row that no scheduler uses any more must not stop the entry.
 func (p *entryState) siblings(known map[string]stamp, now time.Time) (all []sibling) {
 	prefix := escape(p.Name + separator)
 	for id, s := range known {
 		spelling, ok := strings.CutPrefix(id, prefix)
-		if id == p.bridge {
-			spelling = "" // an unknown spelling, which has p's times
-		} else if !ok || id == p.id || !isEntryRow(id) || strings.Contains(spelling, separator) { // "a: b: @daily" is not of "a"
+		if !ok || id == p.id || !isEntryRow(id) || strings.Contains(spelling, separator) { // "a: b: @daily" is not of "a"
 			continue
 		}
 		if last, err := s.time(); err == nil && last.Sub(now) <= missedAfter {
