@@ -139,16 +139,11 @@ func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at
 
 // UniqueKey returns the Unique.Key that is stored for a key of this type, which GetUnique takes. It
 // includes the type's name, so equal keys of different types do not conflict. A name that contains
-// a colon is escaped, unless the type has [UnescapedUniqueKeys].
+// a colon is escaped.
 //
 // For [UniquePer], the stored key also includes the period. Read it from Unique.Key in the result of
 // [Type.Message].
-func (t *Type[T]) UniqueKey(key string) string {
-	if t.unescaped {
-		return jobkey.Plain(t.name, key)
-	}
-	return jobkey.Join(t.name, key)
-}
+func (t *Type[T]) UniqueKey(key string) string { return jobkey.Join(t.name, key) }
 
 // Option sets fields of a job's message; see [settle.Message] for their meaning. You can write a
 // custom Option for any other field.

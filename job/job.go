@@ -167,7 +167,6 @@ type policy struct {
 	backoff     *settle.Backoff // nil: not set
 	maxAttempts int
 	defaults    []Option
-	unescaped   bool // see UnescapedUniqueKeys
 }
 
 // destination keeps the embedded field unexported.
@@ -194,11 +193,6 @@ func MaxAttempts(n int) Setting { return func(p *policy) { p.maxAttempts = n } }
 func FormerNames(names ...string) Setting {
 	return func(p *policy) { p.former = append(p.former, names...) }
 }
-
-// UnescapedUniqueKeys stores the type's unique keys as "name:key" even if the name contains a colon,
-// as earlier releases did, so that their publishers see these keys. The type "a:b" with the key "c"
-// then conflicts with the type "a" and the key "b:c".
-func UnescapedUniqueKeys() Setting { return func(p *policy) { p.unescaped = true } }
 
 // Defaults applies options to every job of the type, before those of the Enqueue call.
 func Defaults(options ...Option) Setting {

@@ -39,14 +39,12 @@ func TestUniqueKey_IdentifiesTypeAndKey(t *testing.T) {
 			stored = plain
 		}
 		require.Equal(t, earlier, stored, "the key of an earlier release is the same, or can be derived")
-		require.Equal(t, earlier, job.Define[int](p.name, job.UnescapedUniqueKeys()).UniqueKey(p.key))
 	}
 }
 
 func TestUniqueKey_SeparatesTypesAndFindsEarlierKeys(t *testing.T) {
 	short := job.Define[int]("index")
 	long := job.Define[int]("index:user")
-	unescaped := job.Define[int]("index:user", job.UnescapedUniqueKeys())
 	scopes := map[string]func(string) job.Option{
 		"done": job.Unique, "waiting": job.UniqueWhileWaiting,
 		"debounce": func(key string) job.Option { return job.Debounce(key, time.Hour) },
@@ -71,7 +69,10 @@ func TestUniqueKey_SeparatesTypesAndFindsEarlierKeys(t *testing.T) {
 				if messages == "outbox" && scope != "for" {
 					return
 				}
-				require.True(t, adds(unescaped, "3"))
+				plain, err := long.Message(1, scopes[scope]("3"), job.To(scope))
+				require.NoError(t, err)
+				plain.Unique.Key = "index:user:3"
+				require.NoError(t, to.Publish(t.Context(), plain))
 				sqltest.Exec(t, db.queue.Database(), "UPDATE "+resetAttempt+" = 1 WHERE unique_key LIKE '%:3'") // as earlier releases wrote a hold
 				assert.False(t, adds(long, "3"), "%s in %s: the key of an earlier release", scope, messages)
 			}

@@ -10,13 +10,10 @@ import (
 
 // Join returns the stored key for a key of the named type. Different pairs give different results:
 // a name with a colon is preceded by a colon, with which no other name starts, and its length.
-func Join(name, key string) string { return escape(name) + Plain(name, key) }
+func Join(name, key string) string { return escape(name) + name + ":" + key }
 
-// Plain returns the stored key without that escape, as earlier releases wrote it for every name.
-func Plain(name, key string) string { return name + ":" + key }
-
-// Unescape returns the [Plain] form of a result of [Join]. It reports false if stored is not an
-// escaped key of the named type.
+// Unescape returns the plain form of a result of [Join], "name:key". Tables may have keys in that form for any
+// name. It reports false if stored is not an escaped key of the named type.
 func Unescape(name, stored string) (plain string, ok bool) {
 	prefix := escape(name)
 	plain, ok = strings.CutPrefix(stored, prefix)

@@ -1,6 +1,7 @@
 package integration_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -17,8 +18,6 @@ import (
 
 var (
 	sendEmail = job.Define[int]("email:send")
-	// earlierSendEmail stores its keys as release 6133a07 did.
-	earlierSendEmail = job.Define[int]("email:send", job.UnescapedUniqueKeys())
 	// anyEmail has the same unescaped keys if its own keys start with "send:".
 	anyEmail = job.Define[int]("email")
 )
@@ -29,10 +28,21 @@ func enqueueJob(t *testing.T, typ *job.Type[int], to settle.Publisher, options .
 	require.NoError(t, err)
 }
 
+// enqueueUnescaped enqueues a job of sendEmail, and stores its key as release 6133a07 did.
+func enqueueUnescaped(t *testing.T, to settle.Publisher, options ...job.Option) {
+	t.Helper()
+	m, err := sendEmail.Message(1, options...)
+	require.NoError(t, err)
+	plain, wasEscaped := strings.CutPrefix(m.Unique.Key, ":10:")
+	require.True(t, wasEscaped)
+	m.Unique.Key = plain
+	require.NoError(t, to.Publish(t.Context(), m))
+}
+
 func TestGetUnique_FindsAnUnescapedKey(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
-		enqueueJob(t, earlierSendEmail, q, job.Unique("a"))
+		enqueueUnescaped(t, q, job.Unique("a"))
 		enqueueJob(t, anyEmail, q, job.Unique("send:b"))
 
 		info, err := q.GetUnique(t.Context(), sendEmail.UniqueKey("a"))
@@ -47,8 +57,8 @@ func TestUniqueHold_FindsAndReleasesAnUnescapedKey(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
 		enqueueJob(t, sendEmail, q, job.UniqueFor("both", time.Minute))
-		enqueueJob(t, earlierSendEmail, q, job.UniqueFor("both", time.Hour))
-		enqueueJob(t, earlierSendEmail, q, job.UniqueFor("a", time.Hour))
+		enqueueUnescaped(t, q, job.UniqueFor("both", time.Hour))
+		enqueueUnescaped(t, q, job.UniqueFor("a", time.Hour))
 		sqltest.Exec(t, db, "UPDATE jobs SET attempt = 1 WHERE unique_key LIKE 'email%'") // as that release wrote a hold
 		enqueueJob(t, anyEmail, q, job.UniqueFor("send:b", time.Hour))
 
@@ -74,7 +84,7 @@ func TestUniqueHold_OutboxReleasesAnUnescapedKey(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		box := outbox.New(outboxDB{db}, outbox.Standard("outbox"), outbox.Options{})
 		require.NoError(t, box.CreateTable(t.Context()))
-		enqueueJob(t, earlierSendEmail, box.Publisher(), job.UniqueFor("a", time.Hour), job.To("emails"))
+		enqueueUnescaped(t, box.Publisher(), job.UniqueFor("a", time.Hour), job.To("emails"))
 		sqltest.Exec(t, db, "UPDATE outbox_relay SET next_send = 1") // as that release wrote a hold
 
 		_, err := box.GetUniqueHold(t.Context(), "emails", sendEmail.UniqueKey("a"))

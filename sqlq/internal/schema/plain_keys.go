@@ -13,9 +13,9 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// Earlier releases stored the unique key of a typed job in its [jobkey.Plain] form, which may also
-// be a key of another type. A message tells its type by a header. A hold does not, so new holds have
-// this attempt, and only the others count for an escaped key.
+// A table may have the unique key of a typed job in its plain form (see [jobkey.Unescape]), which can also be a
+// key of another type. A message names its type in a header, but a hold does not. New holds therefore have this
+// attempt, and only the others count for an escaped key.
 const holdAttempt = "2"
 
 // PlainKey returns the plain form of an escaped job key, and the name of its type. It reports false
@@ -32,14 +32,14 @@ func PlainKey(stored string) (plain, name string, ok bool) {
 	return strings.TrimSuffix(stored, key) + plain, name, true
 }
 
-// EarlierHold returns the condition that an earlier release has written the hold t. The table must
-// have an Attempt column.
+// EarlierHold returns the condition that the hold t lacks [holdAttempt], so that its key may be the plain form of
+// an escaped one. The table must have an Attempt column.
 func EarlierHold(l *Layout) string {
 	return fmt.Sprintf("COALESCE(t.%s, 1) <> %s", l.Q(RoleAttempt), holdAttempt)
 }
 
-// AdoptPlainKeys returns msgs with the plain form of each escaped job key that an earlier release
-// holds in the table. stored returns the group and the column's value for a key of a message. msgs
+// AdoptPlainKeys returns msgs with the plain form of each escaped job key that the table has in
+// that form. stored returns the group and the column's value for a key of a message. msgs
 // is not changed, and no query runs unless a type's name has a colon.
 func (l *Layout) AdoptPlainKeys(ctx context.Context, ex driver.Execer, msgs []settle.Message, stored func(m *settle.Message, key string) (group, value string)) ([]settle.Message, error) {
 	var steps []driver.Step
