@@ -7,9 +7,22 @@ import (
 	"time"
 )
 
-// This file finds the job types of a handler function, which has no methods to ask.
+// This file finds the job types behind a handler, so that a source can apply their limits:
+//
+//	rt.Handle(queue, router.Handler(), options) // Run checks each type's job.Timeout against the queue
+//
+// Router.Handler returns a plain function, which has no methods and no fields. The only way to ask it is to
+// call it:
+//
+//  1. Router.Handler passes its function to [MarkRouter], which records the address of its code.
+//  2. [RoutesOf] calls a function at such an address, with a [RouteProbe] as its context. That needs reflection,
+//     because the handler of a TxRouter also takes a transaction of any type.
+//  3. The router recognizes the probe, fills it in, and handles no job.
+//
+// An application's own function is never called, even if it wraps a router; see [Routes.Limits]. This trick stays
+// because the signature of Router.Handler is public. Pass any new information in an argument or an interface.
 
-// routers holds the code pointers of the handlers that accept a Probe.
+// routers holds the code pointers of the handlers that accept a [RouteProbe].
 var routers sync.Map
 
 // RouteProbe is the context of a call that asks a router for its Routes and handles nothing.
@@ -64,7 +77,7 @@ func (r Routes) Limits(name string) JobLimits {
 // JobRoutes returns r.
 func (r Routes) JobRoutes() Routes { return r }
 
-// MarkRouter records that the handler function h accepts a Probe, with zero for its other arguments.
+// MarkRouter records that the handler function h accepts a [RouteProbe], with zero for its other arguments.
 func MarkRouter(h any) { routers.Store(reflect.ValueOf(h).Pointer(), nil) }
 
 // RoutesOf returns the Routes of the handler function h. It calls h only if MarkRouter has seen its code.

@@ -2,7 +2,16 @@ package hook
 
 import "time"
 
-// This file has what packages job and schedule share.
+// This file lets a scheduler learn the job type of an entry without computing the job's arguments:
+//
+//	schedule.Entry{Message: Report.Periodic(loadArguments)} // loadArguments may query a database
+//
+// Periodic returns a plain func(time.Time) settle.Message, so the time is all that a scheduler can pass. To check
+// the entry, it calls Message(SampleTime()). That time carries a flag: its *time.Location is sampleZone. Periodic
+// compares the pointer, and skips loadArguments. Any other function just sees the current time in UTC.
+//
+// A conversion such as at.UTC() drops the flag, so a wrapper that converts the time makes Periodic compute the
+// arguments. This trick stays because the signature of Entry.Message is public. Put no further flag into a time.
 
 // sampleZone is UTC under an address that no other time has.
 var sampleZone = time.FixedZone("UTC", 0)
