@@ -21,12 +21,14 @@ func CheckLifetime(m *settle.Message) error {
 	return CheckUniqueScope(m)
 }
 
-// Expiry is when a message expires that is published now, as settle.HeaderExpires has it: never earlier than it should.
+// Expiry returns the value of settle.HeaderExpires for a message that is published at now and expires after in.
+// The value is in Unix milliseconds. It is rounded up, so that the message never expires early.
 func Expiry(now time.Time, in time.Duration) int64 {
 	return now.Add(in + time.Millisecond - 1).UnixMilli()
 }
 
-// ReadExpiry returns the time that such a header tells; the zero time if it tells none.
+// ReadExpiry parses a value of settle.HeaderExpires, which is an int64 or its decimal text. It returns the zero
+// time if the header is missing or invalid.
 func ReadExpiry(header any) time.Time {
 	var ms int64
 	switch v := header.(type) {

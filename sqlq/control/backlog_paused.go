@@ -90,7 +90,7 @@ func readyUnpaused(jobs []sqlq.Job, pauses []KeyPause, t sqlq.Table) []sqlq.Job 
 	return slices.DeleteFunc(jobs, func(job sqlq.Job) bool { return blocked[job.Message.Key] || job.Status != sqlq.JobReady })
 }
 
-// keyPauses returns the pauses that the gate obeys, without their ends.
+// keyPauses returns the pauses that the subscription obeys, without their ends.
 func (g *queueGate) keyPauses() (all []KeyPause) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -100,7 +100,7 @@ func (g *queueGate) keyPauses() (all []KeyPause) {
 	return all
 }
 
-// pauseHolds reports whether the gate has received a message of a key that is still paused.
+// pauseHolds reports whether the subscription has received a message of a key that is still paused.
 func (g *queueGate) pauseHolds() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

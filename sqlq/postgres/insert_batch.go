@@ -16,7 +16,12 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file inserts many rows with one statement, which takes one array per parameter.
+// This file inserts many rows with one statement, which takes one array per parameter. The comments show each
+// statement for a table "jobs", without casts and with few columns. ROWS stands for the result of [setParams.rows]:
+//
+//	(SELECT unnest($1) AS settle_unique, unnest($2) AS settle_group, unnest($3) AS settle_payload) AS s
+//
+// HAS_KEY stands for t.unique_key = s.settle_unique AND t.queue = s.settle_group, and GUARD for [keepsRows].
 
 // SetRules implements schema.Dialect.
 func (d dialect) SetRules(ctx context.Context, db driver.Execer, l *schema.Layout) (schema.SetRules, error) {
@@ -68,7 +73,10 @@ func (d dialect) LaterThanStatement(c schema.Column, micros string) string {
 	return strings.Replace(d.Later(c, micros), now, "(SELECT clock_timestamp())", 1)
 }
 
-// CompileSet implements schema.Dialect.
+// CompileSet implements schema.Dialect. Unless it must skip taken keys, the statement is:
+//
+//	INSERT INTO jobs (queue, payload) SELECT s.settle_group, s.settle_payload FROM ROWS WHERE GUARD
+//	RETURNING id -- with form.IDs
 func (dialect) CompileSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	if form.Keyed && !form.Strict {
 		return compileKeyedSet(l, row, form)
@@ -99,6 +107,28 @@ func (dialect) CompileSet(l *schema.Layout, row *schema.Insertion, form schema.S
 //   - the position, from 1, of each key that was taken;
 //   - setGuardFailed or setComplete, if that applies;
 //   - 0 for each inserted row, in order, unless the set is complete and no ids are wanted.
+//
+// With form.IDs, the statement is:
+//
+//	WITH settle_held AS MATERIALIZED ( -- for each row, the id that holds its key, or NULL
+//		SELECT GUARD AS ok, ARRAY(SELECT (SELECT id FROM jobs AS t WHERE HAS_KEY) FROM ROWS) AS ids
+//	), settle_new AS ( -- here ROWS also has those ids, as settle_holder
+//		INSERT INTO jobs (unique_key, queue, payload) SELECT s.settle_unique, s.settle_group, s.settle_payload
+//		FROM ROWS WHERE (SELECT ok FROM settle_held) AND s.settle_holder IS NULL
+//		ON CONFLICT (queue, unique_key) WHERE unique_key IS NOT NULL DO NOTHING
+//		RETURNING unique_key AS settle_key, queue AS settle_group, id AS settle_id
+//	), settle_state AS MATERIALIZED (
+//		SELECT CASE WHEN NOT ok THEN -1 WHEN false THEN -2 END AS state FROM settle_held
+//	)
+//	SELECT h.n, '', '', h.id FROM settle_held, unnest(ids) WITH ORDINALITY AS h(id, n) WHERE h.id IS NOT NULL
+//	UNION ALL SELECT state, '', '', NULL FROM settle_state WHERE state IS NOT NULL
+//	UNION ALL SELECT 0, settle_key, settle_group, settle_id FROM settle_new
+//		WHERE (SELECT state FROM settle_state) IS NULL
+//
+// Without form.IDs, 0 replaces each id, and "false" becomes the condition that every free key was inserted. With
+// form.Pin, a second statement follows:
+//
+//	SELECT count(*) FROM ROWS, LATERAL (form.Pin) AS p
 func compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetForm) *schema.Set {
 	var p setParams
 	id := "0"
@@ -139,7 +169,24 @@ func compileKeyedSet(l *schema.Layout, row *schema.Insertion, form schema.SetFor
 }
 
 // CompileHolderSet implements schema.HolderFinder. The lateral subquery runs for one row after the other, and
-// evaluates the condition for the version that it has locked.
+// evaluates the condition for the version that it has locked. Here ROWS also numbers its rows, as settle_n:
+//
+//	SELECT s.settle_n, h.settle_id, h.settle_meets FROM ROWS, LATERAL (
+//		SELECT t.id AS settle_row, t.id AS settle_id, CASE WHEN form.Condition THEN 1 ELSE 0 END AS settle_meets
+//		FROM jobs AS t WHERE HAS_KEY LIMIT 1
+//		FOR NO KEY UPDATE NOWAIT -- with form.Lock and form.NoWait
+//	) AS h
+//
+// With form.Replace, it updates the holders that meet the condition:
+//
+//	UPDATE jobs AS t SET form.Replace FROM ROWS, LATERAL (...) AS h WHERE t.id = h.settle_row AND h.settle_meets = 1
+//	RETURNING s.settle_n, h.settle_id, h.settle_meets
+//
+// With form.Lock, either statement is wrapped, so that it fails unless each key has such a holder:
+//
+//	WITH settle_held AS (...) SELECT * FROM settle_held
+//	UNION ALL SELECT CAST('a unique key has changed...' || count(*) AS int), NULL, 0
+//		FROM settle_held WHERE settle_meets = 1 HAVING count(*) < cardinality($1)
 func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schema.Set {
 	var p setParams
 	lock := ""
@@ -170,7 +217,16 @@ func (dialect) CompileHolderSet(l *schema.Layout, form schema.HolderForm) *schem
 }
 
 // ReserveSteps implements schema.HolderFinder. ON CONFLICT locks a row even if it does not update it. If a trigger
-// makes a new hold last, that hold would keep out its own message, so the cast raises an error.
+// makes a new hold last, that hold would keep out its own message, so the cast raises an error:
+//
+//	WITH settle_new AS (
+//		INSERT INTO jobs (queue, retry_after, unique_key) SELECT ... FROM ROWS
+//		ON CONFLICT (queue, unique_key) WHERE unique_key IS NOT NULL
+//		DO UPDATE SET retry_after = excluded.retry_after WHERE false
+//		RETURNING retry_after
+//	)
+//	SELECT CAST('a trigger has changed the period...' || count(*) AS int)
+//	FROM settle_new AS t WHERE t.retry_after > clock_timestamp() HAVING count(*) > 0
 func (dialect) ReserveSteps(l *schema.Layout, hold *schema.Insertion, holds []schema.Reservation) []driver.Step {
 	var p setParams
 	text := p.bind(hold.Select(""))

@@ -98,7 +98,8 @@ func (s *setting) exec(ctx context.Context, ex driver.Execer, vs *schema.Values)
 	return s.write.Exec(ctx, ex, vs)
 }
 
-// prepare compiles the statements for a table with the given form.
+// prepare compiles the statements for a table with the given form. The comments show them for a standard table
+// "jobs", without casts. Words in angle brackets stand for longer expressions.
 func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 	this := fmt.Sprintf("%s = %s", l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
 	text := func(format string, args ...any) *schema.Statement {
@@ -106,10 +107,16 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 		err = errors.Join(err, failed)
 		return st
 	}
+
+	// SELECT t.id, <state> FROM jobs AS t WHERE t.id = :id AND <unprocessed, in this queue> FOR UPDATE NOWAIT
 	c.hold = text("%s", schema.DialectOf(l).NoWait(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE t.%s AND %s", l.Out(schema.RoleID, "t"), stateCondition(l), l.Ref(), this, l.Mine("t"))))
+
 	end := cancelAssignments(l, form)
 	switch own := l.Statements.Drop; {
 	case len(own) > 0:
+		// A custom Statements.Drop needs a fence, so two statements claim the row before it:
+		//   UPDATE jobs SET attempt = attempt + 1, locked_until = <now + :lease> WHERE id = :id
+		//   SELECT <the columns of a claim> FROM jobs AS t WHERE t.id = :id
 		var set []string
 		if l.Has(schema.RoleAttempt) {
 			set = append(set, schema.NextAttempt(l).Set...)
@@ -125,29 +132,42 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 			c.cancel = append(c.cancel, text("%s", one))
 		}
 	case len(end) > 0:
+		// UPDATE jobs SET processed_at = <now>, <the other assignments of a drop> WHERE id = :id
 		c.cancel = append(c.cancel, text("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(end, ", "), this))
 	default:
+		// DELETE FROM jobs WHERE id = :id
 		c.cancel = append(c.cancel, text("DELETE FROM %s WHERE %s", l.Ref(), this))
 	}
 	if _, locked := form.(sqlq.RowLock); !locked && schema.MarksPredecessors(l) && l.Has(schema.RoleRetryAfter) {
+		// SELECT id, unique_key, CASE WHEN locked_until > <now> THEN 1 ELSE 0 END FROM jobs WHERE id = :id
 		c.uniqueKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s, CASE WHEN %s THEN 1 ELSE 0 END FROM %s WHERE %s",
 			l.Out(schema.RoleID, ""), l.Out(schema.RoleUnique, ""), schema.MayRun(l, isLease(form)), l.Ref(), this)))
 	}
 	if c.uniqueKey != nil && schema.StoresHolds(l) {
+		// SELECT 1 FROM jobs AS t WHERE t.unique_key = :unique AND t.queue = :hold_group
 		c.hasHold = text("SELECT 1 FROM %s AS t WHERE %s", l.Ref(), l.HasKey(":hold_group"))
+		// INSERT INTO jobs (queue, retry_after, unique_key, ...) VALUES (:hold_group, <now + :hold_for>, :unique, ...)
 		c.addHold = text("%s", schema.HoldRow(l).Row())
+		// UPDATE jobs AS t SET retry_after = <now + :hold_for> WHERE t.unique_key = :unique AND t.queue = :hold_group
 		c.extendHold = text("%s", schema.ExtendHold(l))
 	}
+
+	// An assignment such as "priority = :priority" is also a valid condition, so it serves both statements:
+	//   SELECT 1 FROM jobs WHERE id = :id AND priority = :priority
+	//   UPDATE jobs SET priority = :priority WHERE id = :id
 	set := func(to string) *setting {
 		return &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), this, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, this)}
 	}
 	if l.Has(schema.RoleRetryAfter) {
+		// UPDATE jobs SET retry_after = <now + :delay> WHERE id = :id
 		c.later = set(delayAssignment(l, schema.RoleRetryAfter))
 		if l.Has(schema.RoleExpiresAt) {
+			// SELECT 1 FROM jobs AS t WHERE t.id = :id AND t.expires_at <= <now + :delay> AND NOT <has finished a step>
 			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND %s", l.Ref(), this, schema.ExpiresWithin(l))
 		}
 	}
 	if schema.CanMark(l) {
+		// UPDATE jobs SET locked_until = <now + :delay> WHERE id = :id AND <waits in place>
 		to := delayAssignment(l, schema.RoleLockedUntil)
 		marked := this + " AND " + schema.Marked(l, "")
 		c.laterInPlace = &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), marked, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, marked)}

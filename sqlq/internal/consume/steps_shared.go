@@ -75,8 +75,9 @@ func (s *core) missedGroup(err error) *fallback.Group {
 	return database.GroupOf(err)
 }
 
-// sharesSteps reports whether the steps of different jobs may share a transaction. On a server that
-// takes a statement which skips locked rows.
+// sharesSteps reports whether the steps of different jobs may be written in one transaction. They may not if each
+// caller can have its own session settings. A database with concurrent writers also needs WriteMany, which skips
+// locked rows, because one locked row would otherwise delay the steps of all the other jobs.
 func (s *core) sharesSteps() bool {
 	db := s.queue.DB
 	return !db.SessionsVary && (db.OneWriter || s.stmts.Steps.WriteMany != nil)
