@@ -28,13 +28,8 @@ const zlibCompression = 2
 // sendCorrupt publishes a message that the broker stores, but no client can decode.
 func (v *server) sendCorrupt(topic string) {
 	v.t.Helper()
-	p, err := v.raw.CreateProducer(client.ProducerOptions{
-		Topic: topic, DisableBatching: true, SendTimeout: -1, Encryption: &client.ProducerEncryptionInfo{MessageCrypto: new(falseCompression)},
-	})
-	require.NoError(v.t, err)
-	defer p.Close()
-	_, err = p.Send(testContext(v.t), &client.ProducerMessage{Payload: []byte("not compressed")})
-	require.NoError(v.t, err)
+	m := &client.ProducerMessage{Payload: []byte("not compressed")}
+	v.sendEdited(topic, m, &client.ProducerEncryptionInfo{MessageCrypto: new(falseCompression)})
 }
 
 func TestEmptyMessage_OfAnotherClientIsDelivered(t *testing.T) {

@@ -20,17 +20,12 @@ import (
 // publishKey publishes a message with a binary or a text key, as clients in other languages do.
 func (v *server) publishKey(topic, key string, binaryKey bool) {
 	v.t.Helper()
-	producer, err := v.raw.CreateProducer(client.ProducerOptions{
-		Topic: topic, DisableBatching: true, SendTimeout: -1, Encryption: &client.ProducerEncryptionInfo{MessageCrypto: new(clientlib.MetadataWriter)},
-	})
-	require.NoError(v.t, err)
-	defer producer.Close()
 	properties := map[string]string{"kept": "yes"}
 	if binaryKey {
 		properties[clientlib.BinaryKeyProperty] = ""
 	}
-	_, err = producer.Send(testContext(v.t), &client.ProducerMessage{Payload: []byte(key), Key: key, Properties: properties})
-	require.NoError(v.t, err)
+	m := &client.ProducerMessage{Payload: []byte(key), Key: key, Properties: properties}
+	v.sendEdited(topic, m, &client.ProducerEncryptionInfo{MessageCrypto: new(clientlib.MetadataWriter)})
 }
 
 // Retry copies and dead letters keep a binary key binary. A text key stays text even if it is valid

@@ -35,7 +35,13 @@ func (g *deadFixture) addLetters(names ...string) {
 // sendRaw publishes an unbatched message as another client would.
 func (v *server) sendRaw(topic string, m *client.ProducerMessage) {
 	v.t.Helper()
-	p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, DisableBatching: true, SendTimeout: -1})
+	v.sendEdited(topic, m, nil)
+}
+
+// sendEdited is like sendRaw, and lets the MessageCrypto of editor change the metadata. editor may be nil.
+func (v *server) sendEdited(topic string, m *client.ProducerMessage, editor *client.ProducerEncryptionInfo) {
+	v.t.Helper()
+	p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, DisableBatching: true, SendTimeout: -1, Encryption: editor})
 	require.NoError(v.t, err)
 	defer p.Close()
 	_, err = p.Send(testContext(v.t), m)

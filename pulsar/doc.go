@@ -104,10 +104,10 @@
 // The client library cannot read a message that is end-to-end encrypted or corrupt. Such a message stays
 // unacknowledged, and the topic keeps its storage until another client consumes it or pulsar-admin skips it.
 //
-// A message that a topic's policy rejects, or a cancelled chunked publish, can duplicate other
-// unconfirmed messages. Removing part of a producer batch from a dead-letter topic republishes the
-// rest, which needs the produce permission. A lost ack can leave a duplicate dead letter. A redrive
-// cannot detect a TableView on an uncompacted topic, or a topic without subscriptions.
+// A message that a topic's policy rejects can duplicate other unconfirmed messages. Removing part of a
+// producer batch from a dead-letter topic republishes the rest, which needs the produce permission. A
+// lost ack can leave a duplicate dead letter. A redrive cannot detect a TableView on an uncompacted
+// topic, or a topic without subscriptions.
 //
 // # Creating a subscription
 //

@@ -50,11 +50,7 @@ func checkBuild(logger *slog.Logger, build *debug.BuildInfo, metadata crypto.Mes
 
 // CheckConsumer warns about workarounds that cannot reach into a consumer.
 func CheckConsumer(logger *slog.Logger, consumer client.Consumer) {
-	var first reflect.Value
-	if all := partitionConsumers(consumer); len(all) > 0 {
-		first = all[0]
-	}
-	if permitsOf(first) == nil {
+	if permitsOf(firstPartition(consumer)) == nil {
 		warnDisabled(logger, withoutPermits)
 	}
 }

@@ -24,17 +24,17 @@ func MarkAcked(id client.MessageID) bool {
 	return ok && tracked.Ack() == nil
 }
 
-// partitionConsumers returns the library's internal consumer of each partition.
-func partitionConsumers(consumer client.Consumer) (all []reflect.Value) {
+// firstPartition returns the library's internal consumer of the first partition. It is invalid if none is found.
+func firstPartition(consumer client.Consumer) reflect.Value {
 	stored, ok := pointerTo(fieldAt(reflect.ValueOf(consumer), "consumers")).(*atomic.Value)
 	if !ok {
-		return nil
+		return reflect.Value{}
 	}
-	slice := reflect.ValueOf(stored.Load())
-	for i := 0; slice.Kind() == reflect.Slice && i < slice.Len(); i++ {
-		all = append(all, slice.Index(i))
+	all := reflect.ValueOf(stored.Load())
+	if all.Kind() != reflect.Slice || all.Len() == 0 {
+		return reflect.Value{}
 	}
-	return all
+	return all.Index(0)
 }
 
 // permits counts the messages that a partition consumer will request next.
