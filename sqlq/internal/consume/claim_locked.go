@@ -109,7 +109,9 @@ func (c *lockedClaims) count(claims, misses int) {
 	since := time.Since(c.searched)
 	wanted := c.misses >= missesPerSearch || c.claims >= claimsPerSearch || since >= maxSearchPause && c.claims > 1
 	if wanted && since >= max(minSearchPause, busyShare*c.cost) {
-		c.claims, c.misses, c.searched = 0, 0, time.Now()
+		c.claims = 0
+		c.misses = 0
+		c.searched = time.Now()
 		c.s.tasks.startOne(&c.searching, func(ctx context.Context) { c.check.Record(ctx, c.s.reg.Logger, lockedTask, c.search(ctx)) })
 	}
 }

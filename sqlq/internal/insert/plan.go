@@ -50,7 +50,9 @@ func New(table Table, opts Options, rows []*Row) (*Plan, error) {
 	sets := opts.Rules.Keys && opts.Rules.Rows > 0
 	var holds []*Row
 	for _, r := range rows {
-		r.Shape, r.Holder, r.Repeated = Shape{Kind: r.Kind}, nil, false
+		r.Shape = Shape{Kind: r.Kind}
+		r.Holder = nil
+		r.Repeated = false
 		if sets && r.Kind == Plain && opts.Rules.KeyIndex == "" {
 			r.Way = Unchecked
 		}

@@ -36,7 +36,9 @@ func (l *Layout) ReturnKeys(ctx context.Context, tx driver.Execer, group string,
 	if err != nil {
 		return err
 	}
-	list, taken, give := statements[0], statements[1], statements[2]
+	list := statements[0]
+	taken := statements[1]
+	give := statements[2]
 	var predecessors []*Values
 	err = tx.Batch(ctx, []driver.Step{{SQL: list.SQL, Args: list.Args(&Values{Group: group}), Rows: func(rows driver.Rows) error {
 		for rows.Next() {

@@ -23,8 +23,6 @@ type StepsStatements struct {
 type StepsWrite struct {
 	// Set is the assignment.
 	Set string
-	// Expected is the part of Condition that identifies the old column.
-	Expected string
 	// Condition must hold before the update, in addition to the fence. Applied holds after it.
 	Condition, Applied string
 	// Lists names the values of each row, which are ASCII texts. Each name ends in _text.
@@ -40,17 +38,22 @@ type StepsValues [len(stepsParams)]any
 // ValuesOfSteps returns the values of w.
 func ValuesOfSteps(w *steplog.Write) *StepsValues { return &StepsValues{w.OldHead, w.Column} }
 
+// stepsHead returns the beginning of a value of the Steps column, which identifies that value.
+func stepsHead(of string) string { return fmt.Sprintf("substr(%s, 1, %d)", of, steplog.HeadLength) }
+
+// hasOldSteps returns the condition that a row has the column that a [steplog.Write] replaces.
+func (l *Layout) hasOldSteps(per func(string) string) string {
+	return fmt.Sprintf("COALESCE(%s, '') = %s", stepsHead(l.Q(RoleSteps)), l.In(RoleSteps, per("old_text")))
+}
+
 // stepsWrite returns the update for a [steplog.Write]. per returns the expression for one of its values.
 func (l *Layout) stepsWrite(per func(string) string) StepsWrite {
 	column := l.Q(RoleSteps)
-	text := func(name string) string { return l.In(RoleSteps, per(name)) }
-	head := func(of string) string { return fmt.Sprintf("substr(%s, 1, %d)", of, steplog.HeadLength) }
-	expected := fmt.Sprintf("COALESCE(%s, '') = %s", head(column), text("old_text"))
+	written := l.In(RoleSteps, per("new_text"))
 	return StepsWrite{
-		Set:       column + " = " + text("new_text"),
-		Expected:  expected,
-		Condition: l.mineUnindexed() + " AND " + expected,
-		Applied:   head(column) + " = " + head(text("new_text")),
+		Set:       column + " = " + written,
+		Condition: l.mineUnindexed() + " AND " + l.hasOldSteps(per),
+		Applied:   stepsHead(column) + " = " + stepsHead(written),
 		Lists:     stepsParams[:],
 	}
 }
@@ -106,7 +109,7 @@ func (b *builder) steps() {
 		l.Out(RoleSteps, ""), l.Ref(), l.FencedOne(), l.mineUnindexed(), l.Q(RoleSteps)))
 	one := l.stepsWrite(NamedParam)
 	b.Steps.Write = b.make("", l.update(Change{Set: []string{one.Set}})+" AND "+one.Condition)
-	b.Steps.WriteCancelled = b.make("", fmt.Sprintf("%s AND %s = '%s' AND %s", l.updateByID([]string{one.Set}), l.Q(RoleFinalState), sqlq.FinalCancelled, one.Expected))
+	b.Steps.WriteCancelled = b.make("", fmt.Sprintf("%s AND %s = '%s' AND %s", l.updateByID([]string{one.Set}), l.Q(RoleFinalState), sqlq.FinalCancelled, l.hasOldSteps(NamedParam)))
 	if d, ok := l.d.(StepsWriter); ok && b.server != nil {
 		b.Steps.WriteMany = b.make("", d.WriteSteps(l, l.stepsWrite(PerRow)))
 	}
