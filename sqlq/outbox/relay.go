@@ -227,8 +227,8 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 		return err
 	}
 	logs.Inherit(ctx, own.Box.o.Logger)
-	defer own.Box.addRelayed()()
-	defer own.unregister()
+	own.addRunning()
+	defer own.removeRunning()
 	if !own.Box.db.SessionsVary { // before any I/O, so that a relay which starts with this one has sent nothing yet
 		if err := own.register(outboxKey{db: own.Box.db, schema: own.Box.table.Schema, side: own.Box.table.Side}); err != nil {
 			return err

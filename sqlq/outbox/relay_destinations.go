@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 
@@ -11,8 +12,8 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file rejects relays that share an outbox but not their destination. Each claims any record, so
-// a part of the messages would reach the wrong queue.
+// This file lists the running relays, and rejects those that share an outbox but not their destination.
+// Each claims any record, so a part of the messages would reach the wrong queue.
 
 // An outboxKey identifies an outbox within the process. Relays with equal keys share their records.
 type outboxKey struct {
@@ -25,13 +26,42 @@ type registration struct {
 	relay  *Relay
 }
 
-// running has the destinations of this process's relays, as far as they are known.
+// running has this process's relays, and their destinations as far as they are known.
 var running = struct {
-	mu           sync.Mutex // guards destinations
+	mu           sync.Mutex // guards the fields below
+	relays       []*Relay
 	destinations map[registration]string
 }{destinations: make(map[registration]string)}
 
-// register counts r as a relay of an outbox until unregister is called. It fails if another relay of that
+// Relayed returns the outbox of each relay that is running on db in this process, with or without a runtime.
+func Relayed(db DB) (boxes []*Box) {
+	handle := db.Database()
+	running.mu.Lock()
+	defer running.mu.Unlock()
+	for _, r := range running.relays {
+		if r.Box.db == handle {
+			boxes = append(boxes, r.Box)
+		}
+	}
+	return boxes
+}
+
+// addRunning adds r to the running relays.
+func (r *Relay) addRunning() {
+	running.mu.Lock()
+	defer running.mu.Unlock()
+	running.relays = append(running.relays, r)
+}
+
+// removeRunning undoes addRunning and register.
+func (r *Relay) removeRunning() {
+	running.mu.Lock()
+	defer running.mu.Unlock()
+	running.relays = slices.DeleteFunc(running.relays, func(other *Relay) bool { return other == r })
+	maps.DeleteFunc(running.destinations, func(of registration, _ string) bool { return of.relay == r })
+}
+
+// register counts r as a relay of an outbox until removeRunning is called. It fails if another relay of that
 // outbox has a different destination.
 func (r *Relay) register(outbox outboxKey) error {
 	own := destinationOf(r.Publisher)
@@ -80,12 +110,6 @@ func (b *Box) identifyDatabase(ctx context.Context) (any, error) {
 	}
 	_, err := b.store.QueryRow(ctx, b.db.DB, "SELECT current_database()", schema.Args{}, &id.database)
 	return id, err
-}
-
-func (r *Relay) unregister() {
-	running.mu.Lock()
-	defer running.mu.Unlock()
-	maps.DeleteFunc(running.destinations, func(of registration, _ string) bool { return of.relay == r })
 }
 
 // destinationOf describes where p sends messages. It returns "" for a custom publisher.
