@@ -499,7 +499,7 @@ func (p Place) ControlName() string {
 
 var schemaEscaper = strings.NewReplacer("%", "%25", ":", "%3A", "/", "%2F")
 
-// spelledName returns the control name of release 6133a07, which has no schema and keeps the
+// spelledName returns the former control name, which stored rows may have. It has no schema and keeps the
 // spelling of topics.
 func (p Place) spelledName() string {
 	if p.Subscription != "" {

@@ -28,7 +28,7 @@ const headerSources = "x-settle-sources"
 // copyOrigin is where a copy comes from.
 type copyOrigin struct {
 	topic   string
-	sources string // headerSources; empty on the copies of earlier releases
+	sources string // headerSources; empty if the copy lacks that header
 }
 
 func (s *Subscription) hasSource(topic string) bool {

@@ -52,7 +52,7 @@ func (m *copyMaker) expires(headers amqp.Table) time.Time {
 	if !present {
 		return time.Time{}
 	}
-	if _, dead := headers[settle.HeaderDeadSource]; dead { // stored dead letters of older releases still have the expiry
+	if _, dead := headers[settle.HeaderDeadSource]; dead { // a stored dead letter may still have the expiry
 		return time.Time{}
 	}
 	if deaths := list(headers[deathHeader]); len(deaths) > 0 {

@@ -59,7 +59,7 @@ func (p *policy) takeCrashes(d *delivery) int {
 	if !p.countsCrashes {
 		return 0
 	}
-	if text(headers[countQueueHeader]) != p.queue { // the count of another queue, in a message that an older release moved
+	if text(headers[countQueueHeader]) != p.queue { // a moved message may still have the count of another queue
 		stored = 0
 	}
 	switch {

@@ -97,7 +97,7 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 	if name, ok := strings.CutPrefix(l.Source, sourcePrefix); ok {
 		l.To, _ = strconv.Unquote(name)
 	}
-	// A message that an older release has redriven still has the header, so the cause must agree.
+	// A redriven message may still have the header, so the cause must agree.
 	l.Expired = d.Headers[expiredHeader] == true && l.Cause == errExpired.Error()
 	if deaths := Deaths(&settle.Delivery{Headers: settle.Headers(d.Headers)}); len(deaths) > 0 {
 		last := deaths[0]

@@ -48,7 +48,7 @@ var (
 // Do returns the form value of the button.
 func (b *button) Do() string {
 	if b.kind == action.Redrive {
-		return "send back" // the value that replicas of release 4aa82902 send and accept
+		return "send back" // replicas of the last release send and accept this value
 	}
 	return string(b.kind)
 }

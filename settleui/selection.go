@@ -164,7 +164,7 @@ func boundFields(s action.Selection, b action.Bounds, t ticket) []figure {
 	return fields
 }
 
-// untilField returns the name of the field for Bounds.Until. Replicas of release 4aa82902 read the same names.
+// untilField returns the name of the field for Bounds.Until. Replicas of the last release read the same names.
 func untilField(s action.Selection) string {
 	if s.DeadLetters != nil {
 		return "before"

@@ -146,7 +146,7 @@ func (s *shell) parseTableItem(db *engine.Database, item string) (*tableItem, er
 }
 
 // plainVersions holds the highest version that a file named NUMBER_TABLE.up.sql creates, for each kind.
-// Up to release 23184211, settle init wrote such files if -tables was not set.
+// settle init writes no such files, but a directory of migrations may have them.
 var plainVersions = map[string]int{"queue": 6, "outbox": 5, "control": 1}
 
 // stepsFor returns the steps that dir should have. Those up to the version of an existing table do

@@ -16,8 +16,9 @@ import (
 type GateMember[D any] struct {
 	// Queue is the name that pauses and limits are stored under.
 	Queue string
-	// Former is the name that release 6133a07 used, and IsSpelling reports whether it would have used a
-	// name for another spelling of the same queue. Both are zero if the program chose the name.
+	// Former is the name without a schema, under which a pause or a limit may also be stored. IsSpelling
+	// reports whether a name is the former name of another spelling of the same queue. Both are zero if the
+	// program chose the name.
 	Former     string
 	IsSpelling func(name string) bool
 	// Workers is the most concurrent handler calls, and Batch the most messages in each.

@@ -82,8 +82,8 @@ func (p *parent) revivalOf(c *storedChild) *admin.Ended {
 		}
 		revival.Interrupted = admin.Interrupted(c.history)
 	}
-	// A worker records its limit with each attempt that it settles. After a crash, a cancellation or an earlier release,
-	// the job's headers or this app may know the limit.
+	// A worker records its limit with each attempt that it settles. If the history has none, as after a
+	// crash or a cancellation, the job's headers or this app may know the limit.
 	limit := record.LastLimit(c.history)
 	known := limit != 0
 	if !known {

@@ -13,7 +13,7 @@ import (
 // maxFailure is the length in bytes at which a stored error is cut.
 const maxFailure = 1000
 
-// notes is what the counts column holds until the batch finishes. Older releases ignore its fields.
+// notes is what the counts column holds until the batch finishes.
 type notes struct {
 	StallAfter time.Duration `json:"stall_after,omitempty"`
 	Failure    string        `json:"failure,omitempty"` // of the last attempt to finish the batch

@@ -16,9 +16,10 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file finds the changes that no notice has reported: those of a process that has crashed, runs no service or
-// belongs to an earlier release, and those of plain SQL. A round reads the newest closed batches, which are the most
-// likely to change, and one page of the others. Its cost therefore does not depend on their number.
+// This file finds the changes that no notice has reported: those of a process that has crashed, runs no
+// service or sends no notices, and those of plain SQL. A round reads the newest closed batches, which are
+// the most likely to change, and one page of the others. Its cost therefore does not depend on their
+// number.
 
 const (
 	newestRows = 100

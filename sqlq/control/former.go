@@ -8,8 +8,8 @@ import (
 )
 
 // This file migrates a pause and limits that are stored under a former name, such as "jobs/emails" for
-// "billing:jobs/emails". Release 6133a07 stored them without the schema, or with the topics as spelled.
-// Up to release 23184211, a queue's row lists that name in Former, and the queue obeys both rows.
+// "billing:jobs/emails". A former name has no schema, or has the topics as spelled. A queue's stored row
+// may list that name in Former, and the queue then obeys both rows.
 //
 // The first registration or change that concerns a former row copies it to each queue that lists it, ends
 // those listings and deletes it. That is one transaction, which starts again if any of the rows has changed.

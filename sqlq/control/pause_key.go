@@ -11,9 +11,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file stores the pauses of single keys. All those of a queue are in one row under pausesParent. They
-// cannot be in the queue's row, because release 4aa82902 drops the fields that it does not know when it
-// writes that row. That release never reads or deletes a row of another parent.
+// This file stores the pauses of single keys. All those of a queue are in one row under pausesParent.
 //
 // Both rows are read by one statement and written by one transaction. The revision of the queue's row
 // therefore also shows a change of its keys' pauses.

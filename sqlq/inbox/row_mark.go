@@ -14,9 +14,9 @@ import (
 // This file marks a table's row that has no Message.ID. Its number repeats in other tables and after a
 // TRUNCATE, so its mark is NUMBER#FINGERPRINT.
 //
-// Earlier releases store and look up the bare number. A row therefore takes that mark too, with the time of its
-// own. If the bare mark is taken, it counts unless it shows that it belongs to another row: it has the time of
-// another row's mark, or it is older than this row.
+// An inbox may also have marks that are the bare number. A row takes that mark too, with the time of its
+// own. If the bare mark is taken, it counts unless it shows that it belongs to another row: it has the time
+// of another row's mark, or it is older than this row.
 
 // maxFingerprint has the same order among fingerprints in every collation, because they are decimal.
 const maxFingerprint = 9999_9999_9999_9999

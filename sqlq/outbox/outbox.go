@@ -81,8 +81,8 @@ import (
 // DefaultHeader is the default message header for a record's id.
 const DefaultHeader = database.OutboxIDHeader // "x-settle-outbox-id"
 
-// legacyHeader is the earlier value of DefaultHeader. Consumers fall back to it, so that they can
-// mark messages from an older relay.
+// legacyHeader has the record id in some stored messages. Consumers fall back to it if DefaultHeader is
+// missing.
 const legacyHeader = database.LegacyOutboxIDHeader
 
 // DB is an open database, such as a *postgres.DB or a *sqlite.DB.

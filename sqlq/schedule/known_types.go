@@ -16,8 +16,8 @@ import (
 // an earlier one handles its type, so the order in which two versions start does not matter.
 
 const (
-	// typesPrefix begins the id of a row that lists the traits of job types. Earlier releases treat the row as a
-	// start row. The processes whose entries have the same job types form a group, and add to the same lists.
+	// typesPrefix begins the id of a row that lists the traits of job types.  The processes whose entries
+	// have the same job types form a group, and add to the same lists.
 	typesPrefix = startPrefix + `\types `
 	typesPerRow = 19
 

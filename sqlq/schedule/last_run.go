@@ -12,9 +12,9 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
-// This file records which instant had the last job of a name. An entry's own row cannot show that, because it
-// also advances past instants without a job. Two further rows do. Earlier releases treat them as start rows and
-// do not write them, so an instant in an entry's row counts as a run unless the passed row has reached it.
+// This file records which instant had the last job of a name. An entry's own row cannot show that, because
+// it also advances past instants without a job. Two further rows do. A table may lack them, or they may be
+// behind, so an instant in an entry's row counts as a run unless the passed row has reached it.
 
 const (
 	lastPrefix   = startPrefix + `\last `   // its time is the instant of the last job, or neverRun
@@ -91,7 +91,7 @@ func (r *runner) marks(ctx context.Context, p *entryState, rows map[string]stamp
 		}
 		return time.Time{}
 	}
-	var unrecorded time.Time // the run of an earlier release, which the passed row is about to hide
+	var unrecorded time.Time // a run that only the entry's row shows, which the passed row is about to hide
 	if last := p.lastRun(rows, now); !last.Equal(rows[lastRow(p.Name)].happened()) {
 		unrecorded = last
 	}
@@ -133,7 +133,7 @@ func (p *entryState) position(rows map[string]stamp) (time.Time, error) {
 		return last, err
 	}
 	ran := rows[lastRow(p.Name)].happened()
-	for _, run := range readRunRow(rows, p.Name).runs { // earlier releases record only these
+	for _, run := range readRunRow(rows, p.Name).runs { // some runs are recorded only there
 		ran = latest(ran, run.At)
 	}
 	if c, ok := p.When.(*cronWhen); ok && c.loc != time.UTC && !ran.Before(last) && ran.Before(realInstant(c, last)) {

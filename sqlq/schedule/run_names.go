@@ -16,7 +16,7 @@ import (
 
 // seedPrefix begins the id of an entry's seed row, whose random time is part of the names of its next runs.
 // The transaction that publishes them replaces the seed. A run that an operator repeats thus gets a new name,
-// and so does the same instant in the table of another service. Earlier releases treat the row as a start row.
+// and so does the same instant in the table of another service.
 //
 // The seed stays if a later instant is due by the time that the entry's row is locked. Another process may
 // have sent a copy of that run and then rolled back, and the next try must give it the same name.

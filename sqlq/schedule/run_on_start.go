@@ -20,8 +20,8 @@ import (
 // it replaces names the run, so a new start row has a random time in the past.
 
 const (
-	// startPrefix begins the id of a start row. No result of escape begins with it, so no release takes
-	// the row for an entry's own or for a sibling.
+	// startPrefix begins the id of a start row, and of all other bookkeeping rows. No result of escape
+	// begins with it, so no scheduler takes such a row for an entry's own or for a sibling.
 	startPrefix = `\start `
 	// startWindow is how long one run serves the processes that start after it.
 	startWindow = time.Minute

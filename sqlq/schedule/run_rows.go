@@ -26,7 +26,7 @@ import (
 // Processes that record a name's first runs concurrently each insert a row. Readers merge those rows.
 
 const (
-	// runPrefix begins the id of a run row. Earlier releases treat the row as a start row. It cannot collide
+	// runPrefix begins the id of a run row.  It cannot collide
 	// with an entry's start row, because no result of escape begins with `\j`.
 	runPrefix = startPrefix + `\jobs `
 	maxRuns   = 5

@@ -187,7 +187,7 @@ func (s *Scheduler) settingsWith(entries []Entry) (*runner, error) {
 // separator separates the name from the When in a row's id.
 const separator = ": "
 
-// idOf returns the id of an entry's row. Released versions use the same id, so it must not change.
+// idOf returns the id of an entry's row. It is stored, so it must not change.
 func idOf(e *Entry) string { return escape(e.Name + separator + e.When.String()) }
 
 // escape returns text in lower-case ASCII, which every collation compares alike.

@@ -24,11 +24,11 @@ import (
 // Processes share an entry if either enqueues or handles the other's job type. Entries without a job type share
 // by name. A claim row stores the suffix under which one job type has a name. The first service has no suffix.
 //
-// Release 4aa82902 also shared an entry among the processes with a queue in common. Its claims are "by target", and
-// may give one suffix to several services. The first of those to claim the suffix by type keeps it.
+// A table also has claims "by target", which name the queue of an entry. They may give one suffix to
+// several services. The first of those to claim the suffix by type keeps it.
 
 const (
-	// claimPrefix begins the id of a claim row. Earlier releases treat the row as a start row.
+	// claimPrefix begins the id of a claim row.
 	claimPrefix = startPrefix + `\claim `
 	// claimsVersion is the row that each insert of claims advances, so that two services cannot both be first.
 	claimsVersion = startPrefix + `\claims`
@@ -113,7 +113,7 @@ func (e Entry) under(suffix string) (Entry, string) {
 }
 
 // suffixOf returns the suffix that a typed entry has, or gets with its first claim. In the second case, former is the
-// claim by target under which release 4aa82902 has run the entry, or nil.
+// claim by target under which the entry has run so far, or nil.
 func (r *runner) suffixOf(p *entryState, claims []claim, types *knownTypes) (suffix string, former *claim) {
 	own := typeTrait(r.sampleOf(p).jobType)
 	typed := slices.DeleteFunc(slices.Clone(claims), func(c claim) bool { return c.target != byType })
@@ -240,8 +240,8 @@ func (r *runner) claimingRows(p *entryState, rows rowIndex, types *knownTypes, n
 	typeName := url.QueryEscape(jobType)
 	add(prefix+byType+" "+typeTrait(jobType)+" "+typeName[:min(len(typeName), maxTypeName)], present)
 
-	// After a rollback, release 4aa82902 takes the suffix of the first claim with its target. A second such claim
-	// could therefore lead the processes of another service astray.
+	// An entry whose job type is unknown takes the suffix of the first claim with its target. A second such
+	// claim could therefore lead the processes of another service astray.
 	if target := r.targetTrait(p); !slices.ContainsFunc(claims, func(c claim) bool { return c.target == target }) {
 		add(prefix+target+" "+typeTrait(jobType), present)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // This file coordinates the spellings of one entry. The table has a row per name and spelling of
-// the times, because released versions read and advance only that row. To publish an instant once
+// the times. To publish an instant once
 // per name, a scheduler skips the instants that a sibling row has passed, and advances the sibling
 // rows in the transaction that publishes.
 

@@ -64,7 +64,8 @@ func (s *Store) Name() string { return fmt.Sprintf("schedule: store %q", s.table
 
 func (s *Store) tableName() string { return cmp.Or(s.Table, tableprefix.StoredSchedules) }
 
-// The steps of the table. Each is above all steps of earlier releases, so that it comes last in a set.
+// The steps of the table. A new step is numbered above all released steps of any table, so that it comes
+// last in a set.
 const (
 	storeVersion     = 21
 	storeRunsVersion = 23

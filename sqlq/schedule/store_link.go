@@ -16,7 +16,7 @@ import (
 // LastJob is the latest job that a stored schedule has enqueued.
 type LastJob struct {
 	// ID is the row id that a queue's Get method takes. It is empty if the target is an outbox, if the worker
-	// may not read the queue table, or if a worker of an older release has enqueued the job.
+	// may not read the queue table, or if the worker that enqueued the job did not record the id.
 	ID string
 	// Queue is the queue or destination to which the job was sent.
 	Queue string
@@ -108,7 +108,7 @@ type storedSkips struct {
 	holder   string     // the id of the job that held the unique key last
 }
 
-// unlink replaces a link that a worker of an older release has outdated. Such a worker records only the instant.
+// unlink replaces a link that is behind the last instant of its row. Only that instant is known of the last job.
 func (s *storedState) unlink() { s.storedLink = storedLink{lastJob: storedRun{instant: s.last}} }
 
 // maxCounted is the most missed instants that one outage adds to a schedule's count.

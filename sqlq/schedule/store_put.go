@@ -47,7 +47,7 @@ func (r *storedRow) put(def storedDefinition, whens storedWhens, now time.Time) 
 	return nil
 }
 
-// hasDefinition reports whether a put of def changes nothing. A row of an older release has no queueOrigin.
+// hasDefinition reports whether a put of def changes nothing. A stored row may have no queueOrigin.
 func (r *storedRow) hasDefinition(def storedDefinition) bool {
 	if r.queueOrigin == queueUnknown {
 		def.queueOrigin = queueUnknown

@@ -157,8 +157,8 @@ func (t *storeTable) selectRows(ctx context.Context, ex driver.Execer, from stri
 
 // scanRows is like selectRows for some columns. visit must not retain the row.
 //
-// Every write copies last_instant to linked_instant. They differ once a worker of an older release, which
-// does not know the link's columns, has advanced the row.
+// Every write copies last_instant to linked_instant. If they differ, the row was advanced without its link,
+// which is then outdated.
 func (t *storeTable) scanRows(ctx context.Context, ex driver.Execer, columns []storeColumn, from string, args schema.Args, visit func(*storedRow, time.Time)) error {
 	var row storedRow
 	var linked, clock int64

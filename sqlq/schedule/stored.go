@@ -101,7 +101,7 @@ type storedDefinition struct {
 
 // The values of queueOrigin.
 const (
-	queueUnknown = iota // an older release has put the row
+	queueUnknown = iota // the row does not record it
 	queueNamed          // by Stored.Queue
 	queueImplied        // by the job or the store
 )

@@ -18,7 +18,7 @@ var (
 )
 
 // checkPath rejects a path that is not meant as the name of a file. A path that only looks like a
-// DSN is accepted if the file exists, because earlier versions created such files. Parameters and
+// DSN is accepted if the file exists, because that file may hold jobs. Parameters and
 // URLs are left out of the error, because they may contain a password.
 func checkPath(path string) error {
 	source := fmt.Sprintf("sqlite: %q", dsnParameters.ReplaceAllString(path, "?..."))

@@ -118,8 +118,8 @@ func (e *erasure) confirmNoBatchTable(ctx context.Context, ex driver.Execer, nam
 // keepCounts stores the outcomes of locked members that are about to be deleted. A waiting member counts as
 // cancelled.
 //
-// A release that does not read these parts sums them with the others. It then finishes a batch without its
-// erased successes. A second part offsets every other outcome, which that release then counts as unknown.
+// Each outcome is a part with a negative count. For every outcome but success, a second part offsets that
+// count, so the plain sum of all parts leaves out only the erased successes.
 func (e *erasure) keepCounts(ctx context.Context, tx driver.Execer, members []any) error {
 	if len(members) == 0 {
 		return nil

@@ -24,7 +24,7 @@ import (
 //
 // The drop fails if the consumer has lost its claim, and another consumer may finish the message.
 // The consumer therefore deletes the request only after the drop, and otherwise restores its name.
-// Consumers of earlier releases accept a request by deleting it.
+// A request that a consumer has deleted also counts as accepted.
 
 const (
 	cancelWait   = 10 * time.Second // how long Cancel waits for the handler to return

@@ -213,7 +213,7 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, read extent) ([]sqlq.Job, e
 		}
 		job.Status = j.status(job.State, scan.Attempt)
 		job.UniqueKey = unique.String
-		if expires := timeOf(schema.ExpiryBeforeCompletion(scan.Expires)); !j.dead && !expires.Equal(job.Processed) { // as bac4fa6 sets it
+		if expires := timeOf(schema.ExpiryBeforeCompletion(scan.Expires)); !j.dead && !expires.Equal(job.Processed) { // some rows have that time instead
 			job.Expires = expires
 		}
 		job.Message.Body = job.Message.Body[:min(preview, len(job.Message.Body))] // SQL may count characters

@@ -88,7 +88,7 @@ func (b *bulkChange) dropStale(ctx context.Context, ids []string, copies []settl
 	for i, id := range ids {
 		key := copies[i].Unique.Key
 		record, wasCopied := records[key]
-		// A call without AsOf, such as one of release 4aa82902, may have applied the same request.
+		// A call without AsOf may have applied the same request.
 		_, isRepeat := records[againKey(b.Once, id)]
 		if isRepeat || wasCopied && !existed(record.id, record.created) {
 			b.record(id, errCopied)

@@ -48,8 +48,8 @@ func (q *Queue) GetAll(ctx context.Context, ids []any) ([]sqlq.Info, error) {
 	return found, err
 }
 
-// GetUniqueIn returns the message that has a unique key. It also finds a job whose key an earlier
-// release has stored without escaping.
+// GetUniqueIn returns the message that has a unique key. It also finds a job whose key is stored without
+// escaping.
 func (q *Queue) GetUniqueIn(ctx context.Context, tx driver.Execer, key string) (sqlq.Info, error) {
 	info, err := q.findUnique(ctx, tx, key)
 	plain, name, escaped := schema.PlainKey(key)

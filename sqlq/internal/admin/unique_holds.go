@@ -42,7 +42,7 @@ func (q *Queue) ReleaseUniqueIn(ctx context.Context, tx driver.Execer, key strin
 }
 
 // findHolds returns the ids of the rows that hold a key, and when the last of them ends. An escaped job
-// key has a second row if an earlier release has stored it too.
+// key has a second row if it is also stored without escaping.
 func (m *messages) findHolds(ctx context.Context, ex driver.Execer, key string) (ids []any, until time.Time, err error) {
 	l := m.l
 	if !schema.SupportsHolds(l) {

@@ -28,7 +28,7 @@ const (
 var errSuperseded = errors.New("superseded by a later message with the same unique key")
 
 // errYields is the cause of the only snooze that moves a FIFO row behind others. The row's predecessor is
-// behind it, as after a snooze by an earlier release, so each would otherwise wait for the other.
+// behind it, so each would otherwise wait for the other.
 var errYields = errors.New("waiting for an earlier message with the same unique key")
 
 // startable returns the claimed rows that may start. It drops superseded rows without steps, and

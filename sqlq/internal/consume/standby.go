@@ -30,7 +30,7 @@ const (
 	answersAfterLongJob = 6
 	// helpEvery is the minimum interval between such calls, by any process.
 	helpEvery = 250 * time.Millisecond
-	// helpPrefix precedes the group in such a call. The first releases know no such queue, and ignore it.
+	// helpPrefix precedes the group in such a call.
 	helpPrefix = "\x02"
 )
 

@@ -10,13 +10,13 @@ import (
 
 // This file builds migrations 7 to 12, which add the Priority and ProcessedAt columns.
 //
-// Up to release 6133a07, migration 1 created these columns, so each step first checks whether it is
+// Some tables have these columns from their migration 1, so each step first checks whether it is
 // needed, and no step is reverted. A table may gain the two columns in either order, and tools run only
 // numbers above the last one that they have run. Steps 7 and 8 therefore serve the column that comes
 // first, and the later steps repeat them for the second.
 //
 // SQLite can add a column conditionally only by editing its catalog, which a connection in defensive
-// mode rejects. A table with the job record, which no program for 6133a07 has, gets plain steps there.
+// mode rejects. A table with the job record never has the columns from migration 1, so it gets plain steps there.
 
 const firstOptionalVersion = 7
 

@@ -13,7 +13,7 @@ import (
 // This file adds columns to a table whose columns have no roles.
 
 // AddedColumn is a column that a table has gained after its first migration. Its definition has a default,
-// because older releases do not name the column.
+// because a process that does not know the column may insert rows.
 type AddedColumn struct{ Name, Definition string }
 
 // ColumnsAlterer is for a database that changes several columns in one atomic statement. Without it, each

@@ -46,9 +46,9 @@ const (
 )
 
 // IsLiveMember returns the condition that an unprocessed member t is not a dead letter. parts is the quoted
-// name of that table. The condition ignores the final state, because older releases neither write it when
-// they dead-letter nor clear it when they redrive. A dead letter has had an attempt, has no lease, and is not
-// in a queue of its batch.
+// name of that table. The condition ignores the final state, because a stored dead letter may lack it, and
+// a redriven row may still have it. A dead letter has had an attempt, has no lease, and is not in a queue
+// of its batch.
 func IsLiveMember(l *Layout, parts string) string {
 	if !l.Has(RoleGroup) {
 		return "1 = 1"
@@ -59,7 +59,7 @@ func IsLiveMember(l *Layout, parts string) string {
 }
 
 // MemberOutcome returns an expression for how a member t of the job table has ended. value returns the SQL
-// for each outcome. A processed row that says "dead" was redriven and then handled by an older release, so
+// for each outcome. A processed row that says "dead" was redriven and then handled without a record, so
 // its outcome is unknown. So is that of a dead letter that a consumer has processed: it is outside the
 // batch's queues, and has had two attempts.
 func MemberOutcome(l *Layout, parts string, value func(sqlq.FinalState) string) string {

@@ -12,14 +12,14 @@ import (
 
 // This file keeps a process whose Table lacks ProcessedAt from running completed rows again.
 //
-// A released process cannot learn of the column, but every claim form respects the due time. A
+// Such a process may not know of the column, but every claim form respects the due time. A
 // completed row is therefore postponed by hiddenHours, which also sorts it behind the waiting rows of
-// its FIFO key. Its expiry moves back as far, or to 1970 if it has none. Released tools refuse to make
+// its FIFO key. Its expiry moves back as far, or to 1970 if it has none. Tools without the column refuse to make
 // such a row due, while claims take the value for no expiry. revived.go undoes both changes.
 //
-// Release 6133a07 completes rows without postponing them, so this release also looks for the column.
+// A table may also have completed rows that are not postponed, so a process looks for the column too.
 
-// hiddenHours is 200 years, which fits a time.Duration in the polls of released consumers.
+// hiddenHours is 200 years, which fits a time.Duration in the polls of consumers.
 const hiddenHours = 200 * 365 * 24
 
 // isStandard reports whether the table derives from [sqlq.Standard]. Other programs may depend on the

@@ -24,7 +24,7 @@ type Completion struct {
 	Expires  time.Duration `json:"expires,omitempty"`
 	Priority int           `json:"priority,omitempty"`
 
-	// The rest is set only if middleware has read the creator's context. Older releases ignore it.
+	// The rest is set only if middleware has read the creator's context.
 	Carried   []string    `json:"carried,omitempty"`   // the names of the headers that it has set
 	Rewritten bool        `json:"rewritten,omitempty"` // it has changed more than headers
 	Prepared  *Completion `json:"prepared,omitempty"`  // the job after all of the creator's middleware

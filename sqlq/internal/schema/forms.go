@@ -158,7 +158,7 @@ func parseKey(pattern string) ([]keyPart, error) {
 }
 
 // The result of a custom Statements.Claim has one of two shapes: the columns of claimRoles up to
-// ExpiresAt, or those without CreatedAt and ExpiresAt, which the first release did not have. The
+// ExpiresAt, or those without CreatedAt and ExpiresAt. The
 // Snoozes column may follow the full shape.
 
 // ClaimShapes returns the column names of both shapes.

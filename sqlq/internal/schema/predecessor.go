@@ -8,11 +8,10 @@ import (
 	"time"
 )
 
-// A message can lose its unique key while it is in flight: a replacement supersedes it, or it is
-// cancelled. It is then the predecessor of the next message with that key, which must not start
-// before it has ended. A superseded job that has steps ends only when it is finished or dropped.
-// It is dropped if it has finished no step. Until then its successor waits, because a consumer of an
-// earlier release would run it.
+// A message can lose its unique key while it is in flight: a replacement supersedes it, or it is cancelled.
+// It is then the predecessor of the next message with that key, which must not start before it has ended. A
+// superseded job that has steps ends only when it is finished or dropped. It is dropped if it has finished
+// no step. Until then its successor waits.
 //
 // A predecessor key records that in the Unique column. A superseded row keeps it until the row is
 // finished. A cancelled row is gone, so a row in the [HoldGroup] has the key instead. The key is a

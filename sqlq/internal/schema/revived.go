@@ -87,8 +87,8 @@ func FindRevived(ctx context.Context, l *Layout, db driver.Execer, limit int) (i
 	return ids, nil
 }
 
-// RestoreRevived returns the step that gives revived rows their original due time and expiry. Release
-// bac4fa6 replaced the expiry with the time of completion, so its rows get none.
+// RestoreRevived returns the step that gives revived rows their original due time and expiry. A row whose
+// expiry is its time of completion gets none.
 func RestoreRevived(l *Layout, ids []any) (step driver.Step, err error) {
 	due := l.Q(RoleRetryAfter)
 	set := []string{due + " = " + l.d.AddHours(due, -hiddenHours)}
