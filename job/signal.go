@@ -99,7 +99,8 @@ func (c *stepCall) awaitSignal(ctx context.Context, job workflow.Job, signal wor
 	}
 	why, until := entry.Status(), entry.Until
 	if entry.IsOpenAwait() && time.Until(until) <= 0 {
-		// No signal is delivered while the job runs. One that was committed in time is therefore in the column, or pending.
+		// No signal is delivered while the job runs. One that was committed in time is therefore in the
+		// column, or pending.
 		var pending bool
 		err := c.stepper.retry(ctx, func(ctx context.Context) (err error) {
 			pending, err = job.SignalPending(ctx, signal.Name, signal.Round)

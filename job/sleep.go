@@ -37,7 +37,8 @@ func Sleep(ctx context.Context, name string, d time.Duration) error {
 	})
 }
 
-// wait runs the call of a wait. check returns nil if the wait is over, and otherwise the result of [stepCall.waitUntil].
+// wait runs the call of a wait. check returns nil if the wait is over, and otherwise the result of
+// [stepCall.waitUntil].
 //
 // A handler may ignore the error of a wait, and a shutdown must not make it skip the wait. So check gets a context
 // that ends only some time after the handler's.

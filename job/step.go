@@ -48,10 +48,11 @@ var (
 // again and has succeeded. If the handler then returns nil, the job gets the step's error. To continue after a
 // failure, use [Try]. To collect the errors of several steps, use [Parallel].
 //
-// A new result is progress, from which the job's attempts and its backoff count again. The settings [MaxAttempts],
-// [Timeout] and [Backoff] limit the step further. MaxAttempts counts the starts of fn, so 1 means one start. A failure
-// of the last start is permanent. If a crash, a shutdown or the end of ctx interrupts that start, its effect is unknown,
-// and the job is dead-lettered with [settle.ErrInterrupted]. A resume or a redrive renews the count.
+// A new result is progress, from which the job's attempts and its backoff count again. The settings
+// [MaxAttempts], [Timeout] and [Backoff] limit the step further. MaxAttempts counts the starts of fn, so 1
+// means one start. A failure of the last start is permanent. If a crash, a shutdown or the end of ctx
+// interrupts that start, its effect is unknown, and the job is dead-lettered with [settle.ErrInterrupted].
+// A resume or a redrive renews the count.
 //
 // Any other [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a type that JSON
 // cannot encode are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and

@@ -17,10 +17,11 @@ import (
 //	}
 //	return err // a retry or a wait
 //
-// A failure is final if it is permanent, as a [*ChildError] is, or if it ends the last attempt of the step or of the job.
-// Try returns it as failure, in this and every later run, and no resume or redrive calls fn again. Any other error is
-// returned as err, and stops ctx like that of a Step. That includes a wait, a snooze, an error of settle such as
-// [ErrStepChanged], and any error after ctx has ended. To limit the time of fn, pass [Timeout].
+// A failure is final if it is permanent, as a [*ChildError] is, or if it ends the last attempt of the step
+// or of the job. Try returns it as failure, in this and every later run, and no resume or redrive calls fn
+// again. Any other error is returned as err, and stops ctx like that of a Step. That includes a wait, a
+// snooze, an error of settle such as [ErrStepChanged], and any error after ctx has ended. To limit the time
+// of fn, pass [Timeout].
 //
 // failure is permanent, and is the same value in every run. It has the text of fn's error, and [errors.Is] matches a
 // sentinel in it by type and text. Its fields are not stored, so [errors.As] does not find them.
@@ -50,7 +51,8 @@ func (c *stepCall) isFinal(ctx context.Context, mark steplog.Entry, err error) b
 	switch {
 	case !c.IsTry, !c.MayStoreFailure(), hasEnded(ctx):
 		return false
-	case errors.Is(err, ErrDataLoss), errors.Is(err, ErrTooLarge): // the work may have succeeded, and the code needs a fix
+	case errors.Is(err, ErrDataLoss), errors.Is(err, ErrTooLarge):
+		// The work may have succeeded, and the code needs a fix.
 		return false
 	case settle.IsPermanent(err):
 		return true

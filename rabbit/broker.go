@@ -106,7 +106,7 @@ type Broker struct {
 	rejections            rejectionCache               // recent rejections of published messages
 	channelLimit          atomic.Pointer[channelLimit] // the server's channel limit; nil until it is hit
 	walking               sync.Map                     // the names of the queues whose dead letters are being read
-	deadReadings          sync.Map                     // a deadReading for each dead-letter queue that Depth has counted
+	deadReadings          sync.Map                     // a deadReading per dead-letter queue that Depth has counted
 	queuePublishers       sync.Map                     // *Publisher by publisherKey, for QuorumQueue.Publish
 	enqueueWaits          backend.EnqueueWaits
 

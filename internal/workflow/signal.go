@@ -78,8 +78,9 @@ func (s Signal) LookUp(ctx context.Context, rows StepRows, job string, column st
 	return steplog.Log{Entries: found}, err
 }
 
-// IsNewTo reports whether a job would store the signal. log is the result of [Signal.LookUp], and hasEnded is true for a
-// job that never runs again. IsNewTo returns false without an error if the job already has a value. Its errors are permanent.
+// IsNewTo reports whether a job would store the signal. log is the result of [Signal.LookUp], and hasEnded
+// is true for a job that never runs again. IsNewTo returns false without an error if the job already has a
+// value. Its errors are permanent.
 func (s Signal) IsNewTo(log steplog.Log, hasEnded bool) (bool, error) {
 	isNew, err := log.Accepts(s.Entry())
 	if isNew && hasEnded {

@@ -86,7 +86,8 @@ func (s *store) cancelOrphan(ctx context.Context, batch string) error {
 	return err
 }
 
-// cancelCallsOf sets the closed batches of the unfinished members of batches to Cancelling, and returns all their batches.
+// cancelCallsOf sets the closed batches of the unfinished members of batches to Cancelling, and returns all
+// their batches.
 func (s *store) cancelCallsOf(ctx context.Context, tx engine.Execer, batches []string) ([]string, error) {
 	if len(batches) == 0 || !s.child.checked.Load() { // the cancellation of each member then reaches its children
 		return nil, nil

@@ -107,8 +107,9 @@ func (s *store) dropFailed(ctx context.Context, tx engine.Execer, failed []workf
 	return nil
 }
 
-// dropTrees drops those of the locked children that could run again, and then does the same for their children. It
-// cancels the pending ones first. A descendant that another transaction has locked is left to the cancellation of its batch.
+// dropTrees drops those of the locked children that could run again, and then does the same for their
+// children. It cancels the pending ones first. A descendant that another transaction has locked is left to
+// the cancellation of its batch.
 func (s *store) dropTrees(ctx context.Context, tx engine.Execer, children []lockedChild) error {
 	for len(children) > 0 {
 		var dead []admin.Ended
@@ -163,7 +164,8 @@ func (s *store) release(ctx context.Context, tx engine.Execer, batch string, par
 // releaseRecheck is how often a process looks for the column of released children while that is missing.
 const releaseRecheck = time.Minute
 
-// canRelease reports whether the table of children has that column. Without it, children are kept as long as their parent.
+// canRelease reports whether the table of children has that column. Without it, children are kept as long
+// as their parent.
 func (s *store) canRelease(ctx context.Context) (bool, error) {
 	last := s.child.lackedColumn.Load()
 	if s.child.releases.Load() || last != 0 && time.Since(time.Unix(0, last)) < releaseRecheck {

@@ -100,8 +100,9 @@ func (p *parent) revivalOf(c *storedChild) *admin.Ended {
 	return revival
 }
 
-// wasPostponed reports whether the due time of a cancelled child is the work of [store.postpone], which release
-// 57e1acda calls for children too. That happens between the child's creation and its cancellation, shortly before the latter.
+// wasPostponed reports whether the due time of a cancelled child is the work of [store.postpone], which
+// release 57e1acda calls for children too. That happens between the child's creation and its cancellation,
+// shortly before the latter.
 func (c *storedChild) wasPostponed() bool {
 	at := c.due.Add(-postponeBy)
 	return at.After(c.created.Add(100*time.Millisecond)) && !at.After(c.ended) && c.ended.Sub(at) < 10*time.Minute

@@ -20,7 +20,8 @@ const (
 	// double, and last 635 ms in all. The sweep then takes the batch over.
 	firstRecheck = 5 * time.Millisecond
 	maxRechecks  = 7
-	// noticeRest is the shortest pause after work that a notice has caused in vain. A large batch is named all the time.
+	// noticeRest is the shortest pause after work that a notice has caused in vain. A large batch is named
+	// all the time.
 	noticeRest = 10 * time.Millisecond
 )
 

@@ -16,7 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// addIdle inserts a closed batch with one pending member for each row of the queue "seed". Their ids sort after real ones.
+// addIdle inserts a closed batch with one pending member for each row of the queue "seed". Their ids sort
+// after real ones.
 func (f *fixture) addIdle() {
 	id := "concat('z', id)"
 	f.sql("INSERT INTO jobs_batches (id, name, state, created_at, dead_table, completions) SELECT " + id + ", '', 'closed', 1, '', '[]' FROM jobs WHERE queue = 'seed'")

@@ -30,7 +30,8 @@ func (b *Box) digestOf(id, to string, body []byte) string {
 // isForeign reports whether d comes from another outbox than the record with its id.
 func (b *Box) isForeign(ctx context.Context, ex driver.Execer, m *mark, d *settle.Delivery) (bool, error) {
 	digest := d.Headers.Get(digestHeader)
-	if !b.needsDigest(m.t) || !strings.HasPrefix(digest, m.id+":") { // a stored message may have none, or another record's
+	// A stored message may have no digest, or that of another record.
+	if !b.needsDigest(m.t) || !strings.HasPrefix(digest, m.id+":") {
 		return false, nil
 	}
 	records := m.t.records

@@ -16,7 +16,7 @@ import (
 // an earlier one handles its type, so the order in which two versions start does not matter.
 
 const (
-	// typesPrefix begins the id of a row that lists the traits of job types.  The processes whose entries
+	// typesPrefix begins the id of a row that lists the traits of job types. The processes whose entries
 	// have the same job types form a group, and add to the same lists.
 	typesPrefix = startPrefix + `\types `
 	typesPerRow = 19

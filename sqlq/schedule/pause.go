@@ -15,8 +15,8 @@ import (
 // transaction that advances an entry checks that row after it has locked the entry's own.
 
 const (
-	// pausePrefix begins the id of a pause row.  It cannot
-	// collide with an entry's start row, because no result of escape begins with `\p`.
+	// pausePrefix begins the id of a pause row. It cannot collide with an entry's start row, because no
+	// result of escape begins with `\p`.
 	pausePrefix = startPrefix + `\pause `
 	// notPaused is the time in the pause row after a resume, which therefore needs no DELETE privilege.
 	notPaused stamp = "1970-01-01T00:00:00Z"

@@ -26,8 +26,8 @@ import (
 // Processes that record a name's first runs concurrently each insert a row. Readers merge those rows.
 
 const (
-	// runPrefix begins the id of a run row.  It cannot collide
-	// with an entry's start row, because no result of escape begins with `\j`.
+	// runPrefix begins the id of a run row. It cannot collide with an entry's start row, because no result
+	// of escape begins with `\j`.
 	runPrefix = startPrefix + `\jobs `
 	maxRuns   = 5
 

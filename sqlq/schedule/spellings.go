@@ -8,10 +8,9 @@ import (
 	"unicode"
 )
 
-// This file coordinates the spellings of one entry. The table has a row per name and spelling of
-// the times. To publish an instant once
-// per name, a scheduler skips the instants that a sibling row has passed, and advances the sibling
-// rows in the transaction that publishes.
+// This file coordinates the spellings of one entry. The table has a row per name and spelling of the times.
+// To publish an instant once per name, a scheduler skips the instants that a sibling row has passed, and
+// advances the sibling rows in the transaction that publishes.
 
 // sibling is the row of the same entry name under another spelling.
 type sibling struct {
@@ -27,7 +26,8 @@ func (p *entryState) siblings(known map[string]stamp, now time.Time) (all []sibl
 	prefix := escape(p.Name + separator)
 	for id, s := range known {
 		spelling, ok := strings.CutPrefix(id, prefix)
-		if !ok || id == p.id || !isEntryRow(id) || strings.Contains(spelling, separator) { // "a: b: @daily" is not of "a"
+		// The row "a: b: @daily" does not belong to the name "a".
+		if !ok || id == p.id || !isEntryRow(id) || strings.Contains(spelling, separator) {
 			continue
 		}
 		if last, err := s.time(); err == nil && last.Sub(now) <= missedAfter {

@@ -19,8 +19,8 @@ import (
 // of name and target has a target row, and the newest of a name counts. The rows never affect what is published.
 
 const (
-	// targetPrefix begins the id of a target row.  It
-	// cannot collide with an entry's start row, because no result of escape begins with `\i`.
+	// targetPrefix begins the id of a target row. It cannot collide with an entry's start row, because no
+	// result of escape begins with `\i`.
 	targetPrefix = startPrefix + `\in `
 	maxTarget    = maxName - len(targetPrefix) - digestLength - len(" ")
 	// targetRefresh is the least time between the writes of a target row, while processes have different targets.

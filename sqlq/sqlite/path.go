@@ -17,9 +17,9 @@ var (
 	otherDSN      = regexp.MustCompile(`(?i)@(tcp|unix)\(|(^|[ ;])password ?=|^data source ?=`)
 )
 
-// checkPath rejects a path that is not meant as the name of a file. A path that only looks like a
-// DSN is accepted if the file exists, because that file may hold jobs. Parameters and
-// URLs are left out of the error, because they may contain a password.
+// checkPath rejects a path that is not meant as the name of a file. A path that only looks like a DSN is
+// accepted if the file exists, because that file may hold jobs. Parameters and URLs are left out of the
+// error, because they may contain a password.
 func checkPath(path string) error {
 	source := fmt.Sprintf("sqlite: %q", dsnParameters.ReplaceAllString(path, "?..."))
 	foreign := urlPrefix.MatchString(path) || otherDSN.MatchString(path)

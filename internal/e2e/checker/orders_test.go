@@ -42,7 +42,8 @@ func (o *flowOperator) reviveShipments(oneIn int) {
 	for _, order := range o.orders() {
 		for _, j := range []flowJob{order.part(leafPart), order.part(middlePart)} {
 			revives, resumes := o.chance(oneIn), o.chance(2)
-			// A grandchild that ships before the refund leaves its parent dead, so the order cannot know of the shipment.
+			// A grandchild that ships before the refund leaves its parent dead, so the order cannot know of
+			// the shipment.
 			isHidden := j.Part == leafPart && j.Shipping == inGrandchild
 			if !revives || o.idOf(j) == "" || isHidden && !o.isRefunded(order) {
 				continue

@@ -61,8 +61,8 @@ const (
 	FlowReceived  Kind = "flow-received"  // after the job's wait returned the value in Note
 	FlowSaw       Kind = "flow-saw"       // after a handler learned an id, a key or a stored result, which is in Note
 	FlowWrite     Kind = "flow-written"   // after Count committed writes of the job's transactional step were seen
-	FlowDead      Kind = "flow-dead"      // after the job was seen to have been dead-lettered, but not by its script; the cause is in Note
-	FlowErased    Kind = "flow-erased"    // after it was deleted, and Count rows of the tables in Note still had its data
+	FlowDead      Kind = "flow-dead"      // after it was seen dead, but not by its script; Note has the cause
+	FlowErased    Kind = "flow-erased"    // after it was deleted; Count rows of the tables in Note had its data
 )
 
 // Events of orders, which are workflows that either ship or refund. Subject names the order.

@@ -111,7 +111,9 @@ func checkFlowDeaths(h *History, report report) {
 func checkOrders(h *History, report report) {
 	for _, placed := range h.subjectEvents(OrderPlaced) {
 		order := h.Events[placed[0]].Subject
-		shipped, refunded, succeeded := h.about(OrderShipped, order), h.about(OrderRefunded, order), h.about(FlowSucceeded, order)
+		shipped := h.about(OrderShipped, order)
+		refunded := h.about(OrderRefunded, order)
+		succeeded := h.about(FlowSucceeded, order)
 		evidence := slices.Concat(placed, shipped, refunded, succeeded, h.about(FlowResume, order))
 		switch {
 		case len(shipped) > 0 && len(refunded) > 0:

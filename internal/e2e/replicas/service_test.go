@@ -118,7 +118,8 @@ func (s *service) limitedAccount(limit int) string {
 func (s *service) limitedMySQLAccount(limit int) string {
 	config, err := mysqldriver.ParseDSN(s.ownerDSN)
 	require.NoError(s.t, err)
-	config.User, config.Passwd = "app@"+strings.ToLower(rand.Text()), "settle" // as on hosts that name accounts by email address
+	// Some hosts name accounts by email address.
+	config.User, config.Passwd = "app@"+strings.ToLower(rand.Text()), "settle"
 	owner, err := sql.Open("mysql", s.ownerDSN)
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { assert.NoError(s.t, owner.Close()) })

@@ -232,7 +232,8 @@ func (c *Call) End(how Ending, err error) {
 	defer h.mu.Unlock()
 	b := c.branch
 	c.leave()
-	c.Entry = steplog.Entry{Name: c.Entry.Name, Kind: c.Entry.Kind, Iterations: c.Entry.Iterations} // the history may keep c
+	// The history may keep c.
+	c.Entry = steplog.Entry{Name: c.Entry.Name, Kind: c.Entry.Kind, Iterations: c.Entry.Iterations}
 	finished := how == Finished && c.wait == nil
 	b.forget(c.Name, finished)
 	if finished {

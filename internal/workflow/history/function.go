@@ -94,7 +94,8 @@ func (c *Call) setUnstored(unstored bool) {
 	c.unstored = unstored
 }
 
-// SetResult calls set, and then makes all running steps store the job's result, because a later run may skip any of them.
+// SetResult calls set, and then makes all running steps store the job's result, because a later run may
+// skip any of them.
 func (h *History) SetResult(encoded []byte, set func([]byte) error) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -18,7 +18,8 @@ import (
 
 var cancelCallsTask = outage.Task{Name: "cancelling the children of a job", Effect: "they may start until the batch service has found them", Once: true}
 
-// passCancelOn runs in the transaction that cancels locked jobs. It also announces the batches that they are members of.
+// passCancelOn runs in the transaction that cancels locked jobs. It also announces the batches that they
+// are members of.
 func (m *messages) passCancelOn(ctx context.Context, tx driver.Execer, ids ...any) error {
 	l, db := m.l, m.q.db
 	column := m.q.batchColumn(l)

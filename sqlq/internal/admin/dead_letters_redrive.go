@@ -215,7 +215,8 @@ func (at *deadStore) notFound(b *deadRow) error {
 	return fmt.Errorf("%s: dead letter %q is in flight or already redriven: %w", at.Name(), b.letter.ID, deadletter.ErrNotFound)
 }
 
-// deleteParent deletes a dead letter with its descendants. Like change, it returns an error if the database does not respond.
+// deleteParent deletes a dead letter with its descendants. Like change, it returns an error if the database
+// does not respond.
 func (at *deadStore) deleteParent(ctx context.Context, b *deadRow, query *deadletter.Query) error {
 	db := at.q.db
 	defer database.ClearCounts(ctx, db)

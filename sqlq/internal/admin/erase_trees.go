@@ -21,8 +21,8 @@ type treeDeletion struct {
 	keepsUnfinished bool
 }
 
-// deleteTrees applies a deletion in one transaction. It returns how many of its jobs it has deleted, and why it has kept
-// one of the others.
+// deleteTrees applies a deletion in one transaction. It returns how many of its jobs it has deleted, and
+// why it has kept one of the others.
 func (q *Queue) deleteTrees(ctx context.Context, t treeDeletion) (deleted int64, obstacle, err error) {
 	j, err := q.jobsOn(ctx, q.db.DB)
 	if err != nil {

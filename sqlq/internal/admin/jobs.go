@@ -213,7 +213,8 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, read extent) ([]sqlq.Job, e
 		}
 		job.Status = j.status(job.State, scan.Attempt)
 		job.UniqueKey = unique.String
-		if expires := timeOf(schema.ExpiryBeforeCompletion(scan.Expires)); !j.dead && !expires.Equal(job.Processed) { // some rows have that time instead
+		// Some completed rows have their time of completion in place of the expiry.
+		if expires := timeOf(schema.ExpiryBeforeCompletion(scan.Expires)); !j.dead && !expires.Equal(job.Processed) {
 			job.Expires = expires
 		}
 		job.Message.Body = job.Message.Body[:min(preview, len(job.Message.Body))] // SQL may count characters

@@ -30,8 +30,8 @@ func (p *purge) spareChildren(ctx context.Context, ex driver.Execer) error {
 	final := fmt.Sprintf("COALESCE(p.%s, '')", d.Quote(schema.FirstOf(jobs.FinalState, preset.FinalState)))
 	needed := fmt.Sprintf("NOT %s AND %s NOT IN ('%s', '%s')", released, final, sqlq.FinalSucceeded, sqlq.FinalDropped)
 	if p.time == schema.RoleRetryAfter {
-		// A purge keeps a parent that has a dead child. The child must therefore go first, once the parent has been dead
-		// or cancelled for as long as dead letters are kept.
+		// A purge keeps a parent that has a dead child. The child must therefore go first, once the parent
+		// has been dead or cancelled for as long as dead letters are kept.
 		ended := fmt.Sprintf("COALESCE(p.%s, CASE WHEN %s = '%s' THEN p.%s END)",
 			d.Quote(schema.FirstOf(jobs.ProcessedAt, preset.ProcessedAt)), final, sqlq.FinalDead, jobs.Q(schema.RoleRetryAfter))
 		needed += fmt.Sprintf(" AND (%s < %s) IS NOT TRUE", ended, p.cutoff())

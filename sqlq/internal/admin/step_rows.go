@@ -86,7 +86,8 @@ func (j *jobs) eraseStepRows(ctx context.Context, tx driver.Execer, ids []any) e
 	return t.DeleteJobs(ctx, tx, ids)
 }
 
-// withStepRows calls change, which sets gone in the sets, and then deletes the rows of the dead letters that it has deleted.
+// withStepRows calls change, which sets gone in the sets, and then deletes the rows of the dead letters
+// that it has deleted.
 func (at *deadStore) withStepRows(ctx context.Context, tx driver.Execer, sets [][]*deadRow, change func() error) error {
 	deleted := func(onlyGone bool) (ids []any) {
 		for _, b := range slices.Concat(sets...) {

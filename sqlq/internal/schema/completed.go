@@ -12,10 +12,10 @@ import (
 
 // This file keeps a process whose Table lacks ProcessedAt from running completed rows again.
 //
-// Such a process may not know of the column, but every claim form respects the due time. A
-// completed row is therefore postponed by hiddenHours, which also sorts it behind the waiting rows of
-// its FIFO key. Its expiry moves back as far, or to 1970 if it has none. Tools without the column refuse to make
-// such a row due, while claims take the value for no expiry. revived.go undoes both changes.
+// Such a process may not know of the column, but every claim form respects the due time. A completed row is
+// therefore postponed by hiddenHours, which also sorts it behind the waiting rows of its FIFO key. Its
+// expiry moves back as far, or to 1970 if it has none. Tools without the column refuse to make such a row
+// due, while claims take the value for no expiry. revived.go undoes both changes.
 //
 // A table may also have completed rows that are not postponed, so a process looks for the column too.
 

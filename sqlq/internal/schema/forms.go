@@ -157,9 +157,8 @@ func parseKey(pattern string) ([]keyPart, error) {
 	return parts, nil
 }
 
-// The result of a custom Statements.Claim has one of two shapes: the columns of claimRoles up to
-// ExpiresAt, or those without CreatedAt and ExpiresAt. The
-// Snoozes column may follow the full shape.
+// The result of a custom Statements.Claim has one of two shapes: the columns of claimRoles up to ExpiresAt,
+// or those without CreatedAt and ExpiresAt. The Snoozes column may follow the full shape.
 
 // ClaimShapes returns the column names of both shapes.
 func ClaimShapes(l *Layout) (full, short []string) {

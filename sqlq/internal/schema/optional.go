@@ -11,10 +11,10 @@ import (
 // fallback. Each database package therefore asserts its interfaces in optional_test.go and
 // migrations_test.go.
 //
-// This package and package migrate declare further optional interfaces in the files of their subjects,
-// such as autocommit.go. Some are unexported: package consume has lockLimiter and packetLimiter, and package
-// database has replicator, primaryAsker, poolChecker, lockSkippingReader, lockWaitDecliner, lockWaitLimiter, dirtyReader,
-// overflower and ddlPooler.
+// This package and package migrate declare further optional interfaces in the files of their subjects, such
+// as autocommit.go. Some are unexported: package consume has lockLimiter and packetLimiter, and package
+// database has replicator, primaryAsker, poolChecker, lockSkippingReader, lockWaitDecliner,
+// lockWaitLimiter, dirtyReader, overflower and ddlPooler.
 
 // Server is the dialect of a database with concurrent writers, row locks and advisory locks.
 // Without it, RowLock is unavailable, advisory locks are held in the process, and rows are settled
