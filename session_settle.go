@@ -165,6 +165,9 @@ func (s *session) handleResults(batch []Settlement) {
 		last := d.state.next == nil
 		if err != nil && errors.Is(err, ErrCancelled) { // the message is gone, so report a drop
 			d.state.verdict = Verdict{Action: ActionDrop, Cause: err}
+			if p := d.state.policy.Load(); p != nil && p.AwaitsJob { // the signal's job has read it
+				d.state.verdict = Verdict{Action: ActionAck}
+			}
 			batch[i].Verdict = d.state.verdict
 			batch[i].Err = nil
 			err = nil

@@ -201,7 +201,7 @@ func TestDeleteJobs_ErasesDescendantsAndSignals(t *testing.T) {
 				return result, false, err
 			})
 		})
-		kept := f.enqueue("kept", awaitsApproval(days))
+		kept := f.enqueue("kept", nil, job.Delay(days))
 		f.send(id, "secret")
 		f.send(kept, "kept")
 		f.start()
@@ -212,8 +212,7 @@ func TestDeleteJobs_ErasesDescendantsAndSignals(t *testing.T) {
 
 		close(release)
 		f.result(id)
-		f.result(kept)
-		sqltest.Eventually(t, f.db, int64(0), undelivered)
+		f.deadSignals("approval", "without reading", 1)
 		_, err = f.deleteJobs(t.Context(), sqlq.JobFilter{RowID: id})
 		require.NoError(t, err)
 		assert.EqualValues(t, 2, sqltest.One[int64](t, f.db, "SELECT count(*) FROM jobs"), "the other job and its signal")

@@ -223,21 +223,23 @@ func TestSignal_FindsItsWaitInTheRows(t *testing.T) {
 		require.EqualValues(t, 5, f.rows(id))
 
 		signals := "SELECT count(*) FROM jobs WHERE queue LIKE 'settle.signal.%'"
-		require.NoError(t, early.Send(t.Context(), f.main, id, "second"))
+		require.NoError(t, early.Send(t.Context(), f.main, id, "first"))
+		require.ErrorIs(t, early.Send(t.Context(), f.main, id, "second"), job.ErrSignalConflict)
 		require.ErrorIs(t, late.Send(t.Context(), f.main, id, "late"), job.ErrSignalTooLate)
 		require.NoError(t, f.db.Commit(t.Context(), func(tx engine.Execer) error {
 			assert.ErrorIs(t, late.Send(t.Context(), f.main.PublisherIn(tx), id, "late"), job.ErrSignalTooLate)
 			return nil
 		}))
-		assert.EqualValues(t, 1, sqltest.One[int64](t, f.db, signals))
-		err := jobtree.Reader{Jobs: f.main}.Accepts(t.Context(), &sqlq.Job{Info: f.get(id)}, jobtree.Signal{Name: "approval", Round: "early"})
+		assert.Zero(t, sqltest.One[int64](t, f.db, signals))
+		err := jobtree.Reader{Jobs: f.main}.Accepts(t.Context(), &sqlq.Job{Info: f.get(id)}, jobtree.Signal{Name: "approval", Round: "early", Value: `"first"`})
 		require.ErrorIs(t, err, jobtree.ErrHasSignal)
 
 		before := f.get(id).Steps
 		deliver := func(round string) error {
-			return engine.DeliverSignal(t.Context(), f.main, workflow.Signal{Name: "approval", Round: round, Job: id, Value: []byte(`"other"`)})
+			_, err := engine.DeliverSignal(t.Context(), f.main, workflow.Signal{Name: "approval", Round: round, Job: id, Value: []byte(`"other"`)})
+			return err
 		}
-		require.NoError(t, deliver("early"))
+		require.ErrorIs(t, deliver("early"), job.ErrSignalConflict)
 		require.ErrorIs(t, deliver("late"), job.ErrSignalTooLate)
 		assert.Equal(t, before, f.get(id).Steps)
 		require.NoError(t, approval.Send(t.Context(), f.main, id, "yes"))

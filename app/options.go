@@ -14,7 +14,7 @@ import (
 // Off turns a default off. In [With], it is valid for Timeout, MaxAttempts, MaxCrashes and Backoff.Base.
 const Off = -1
 
-// Forever keeps jobs indefinitely. It is valid for KeepCompleted and KeepDead.
+// Forever keeps jobs indefinitely as KeepCompleted or KeepDead. As the timeout of a wait for a signal, it means none.
 const Forever time.Duration = Off
 
 const (

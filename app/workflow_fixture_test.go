@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -24,6 +25,8 @@ var (
 	// A flow runs the function that its argument names.
 	flow     = job.Define[string]("flow").Returns[string]()
 	approval = job.DefineSignal[string]("approval")
+	refusal  = job.DefineSignal[string]("refusal")
+	chat     = job.DefineMailbox[string]("chat")
 )
 
 type flowFunc = func(ctx context.Context, d *settle.Delivery) (string, error)
@@ -36,6 +39,8 @@ type flows struct {
 	main, other *engine.Queue
 	batches     *batch.Batches
 	deleteJobs  func(context.Context, sqlq.JobFilter) (sqlq.JobResult, error)
+	migrate     func(context.Context, ...sqlq.Migrations) error
+	control     *control.Control
 	log         *logLines
 
 	mu        sync.Mutex
@@ -71,6 +76,7 @@ func newFlows[Q app.Queue](t *testing.T, db app.DB[Q], c app.Config) *flows {
 	f.main = engine.NewQueue(f.db, main.Table())
 	f.other = engine.NewQueue(f.db, a.Queue("other", 4).Table())
 	f.Base, f.batches, f.deleteJobs = a.Base, a.Batches(main), a.DeleteJobs
+	f.migrate, f.control = a.Migrate, a.Control
 	a.Router.Use(flow, approval)
 	flow.Work(a.Router, func(ctx context.Context, name string, d *settle.Delivery) (string, error) {
 		f.mu.Lock()

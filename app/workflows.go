@@ -2,7 +2,6 @@ package app
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -21,9 +20,12 @@ import (
 const (
 	// The deliveries of these workers share transactions, so together they take one connection.
 	signalWorkers = 64
-	// A signal for a running job is snoozed, for twice as long each time.
-	firstSignalPause = 10 * time.Millisecond
-	maxSignalPause   = time.Second
+	// A signal that its job has not read is snoozed, for twice as long each time. The job reads its signals before it
+	// waits, so these checks only have to notice a wait that began just then, and a job that has ended.
+	runningJobPause = 10 * time.Millisecond // the first pause if a worker holds the job
+	idleJobPause    = time.Second           // the first pause otherwise
+	maxWakingPause  = time.Second           // the longest pause if the job may need the signal to wake it
+	maxSignalPause  = time.Hour
 	// keepSignals is how long a delivered signal keeps its row. Its job has a copy of the value.
 	keepSignals = time.Hour
 )
@@ -33,31 +35,35 @@ type workflowHost[Q Queue] struct{ a *App[Q] }
 
 // Accept implements [workflow.Host]. Each signal has a queue of its own, so that only the processes that know the
 // signal consume it, and no pause or limit of its job's queue holds it back.
-func (h workflowHost[Q]) Accept(name string, check func(*settle.Delivery) (json.RawMessage, error)) {
+func (h workflowHost[Q]) Accept(receiver workflow.Receiver) {
 	a := h.a
 	a.usesSignals.Store(true)
 	table := engine.NewQueue(a.db.Database(), a.table)
 	handler := settle.Handler(func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-		signal := workflow.SignalOf(name, d)
-		err := signal.Check()
+		d.SetJobPolicy(&hook.JobPolicy{AwaitsJob: true})
+		signal := workflow.SignalOf(receiver.Name, settle.Message{Key: d.Key, Body: d.Body, Headers: d.Headers})
+		signal.Inserted = d.Published
+		signal.Unstamped = d.Published.IsZero() && d.Snoozes == 0
+		var progress workflow.Progress
+		signal, err := receiver.Read(signal)
 		if err == nil {
-			signal.Value, err = check(d)
-		}
-		if err = settle.Permanent(err); err == nil {
-			err = engine.DeliverSignal(ctx, table, signal)
+			progress, err = engine.DeliverSignal(ctx, table, signal)
 		}
 		switch {
-		case err == nil:
+		case err == nil && progress == workflow.Received:
 			return settle.Ack()
-		case errors.Is(err, sqlq.ErrInFlight):
-			d.SetJobPolicy(&hook.JobPolicy{AwaitsJob: true})
-			return settle.Snooze(pauses.Double(firstSignalPause, maxSignalPause, d.Snoozes))
+		case err == nil:
+			return settle.Snooze(h.signalPause(ctx, signal, progress, d.Snoozes))
 		case errors.Is(err, sqlq.ErrNotFound):
-			err = settle.Permanent(fmt.Errorf("%w; the signal's key must be the id of its job", err))
+			err = settle.Permanent(fmt.Errorf("%w; the job was deleted, or the signal's key is not exactly its row id", err))
 		}
-		return d.Backoff().Outcome(d.Attempt, fmt.Errorf("signal %q for job %.100q: %w", name, signal.Job, err))
+		return d.Backoff().Outcome(d.Attempt, fmt.Errorf("signal %q for job %.100q: %w", signal.Name, signal.Job, err))
 	})
-	q := a.consumedQueue(workflow.SignalQueue(name), nil)
+	// An unread signal must not hold back the later ones for its job, as it would in a FIFO queue.
+	t := a.table
+	t.GroupValue = workflow.SignalQueue(receiver.Name)
+	t.FIFO = false
+	q := a.db.Queue(t)
 	var options []Option
 	if keep := a.keep.completed; keep > keepSignals {
 		options = append(options, KeepCompleted(keepSignals))
@@ -65,6 +71,19 @@ func (h workflowHost[Q]) Accept(name string, check func(*settle.Delivery) (json.
 	a.addQueue(q, signalWorkers, defaultTimeout, options, handler, func(o settle.Options) *settle.Subscription {
 		return a.Runtime.Handle(q, handler, o)
 	})
+}
+
+// signalPause returns how long an unread signal is snoozed.
+func (h workflowHost[Q]) signalPause(ctx context.Context, signal workflow.Signal, progress workflow.Progress, snoozes int) time.Duration {
+	first, longest := runningJobPause, maxSignalPause
+	if progress == workflow.Unread {
+		first = idleJobPause
+	}
+	// A worker that reads only format 1 waits without reading the job's signals.
+	if progress == workflow.JobRunsAndWaits || !signal.Mailbox && h.ReadableFormat(ctx) == 1 {
+		longest = maxWakingPause
+	}
+	return pauses.Double(first, longest, snoozes)
 }
 
 // UseChildren implements [workflow.Host].

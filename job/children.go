@@ -88,7 +88,7 @@ func (t *Type[T]) serve(host workflow.Host) { host.UseChildren() }
 func mapChildren[T, R any](ctx context.Context, t *Type[T], name string, args []T, options []Option, isOne bool) (children []Child[T, R], err error) {
 	var failure *ChildError
 	err = wait(ctx, name, steplog.Children, func(ctx context.Context, c *stepCall) error {
-		job, err := c.stepper.execution.workflowFor(t)
+		job, err := c.stepper.execution.workflowFor(t.key())
 		switch {
 		case err != nil:
 			return err

@@ -107,7 +107,7 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 		err = s.store(x, v.Change)
 	}
 	switch {
-	case errors.Is(v.Fatal, steplog.ErrNewerFormat):
+	case errors.Is(v.Fatal, steplog.ErrNewerFormat), errors.Is(v.Fatal, errNewerVersion):
 		return x.router.unknown.awaitNewerWorker(x.delivery, x.router.UnknownGrace, v.Fatal)
 	case v.Fatal != nil:
 		return settle.DeadLetter(v.Fatal)
@@ -124,6 +124,8 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 	case v.Err != nil:
 		x.returned = v.Err
 		o = x.policy.errorOutcome(x, x.delivery, v.Err)
+	case completes:
+		x.abandonSignals()
 	}
 	if step, ok := errors.AsType[*delayedError](o.Cause()); ok && o.Action() == settle.ActionRetry {
 		return settle.RetryAfter(step.delay, o.Cause())

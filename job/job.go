@@ -49,12 +49,14 @@
 // [Step], [StepTx] and [Loop] store the parts of a handler that have finished, so that they are not
 // repeated when the handler runs again. [Try] also stores a final failure, so that the handler can compensate for it.
 // A job waits without a worker: for a time with [Sleep], for a
-// [Signal], and for child jobs with [Type.Call] and [Type.Map]. [Parallel] runs several of these concurrently.
+// [Signal] or a message in a [Mailbox], for the earliest of several with [First], and for child jobs
+// with [Type.Call] and [Type.Map]. [Parallel] runs several of these concurrently.
 //
 // # Deploys
 //
 // A worker snoozes jobs of a type that it does not know, so a new type can be enqueued before every
-// worker has it; see [Router].UnknownGrace. To rename a type, use [FormerNames].
+// worker has it; see [Router].UnknownGrace. To rename a type, use [FormerNames]. To change a
+// workflow's steps, use [Version].
 //
 // Package job/jobtest has helpers for unit tests.
 //
@@ -166,6 +168,7 @@ type policy struct {
 	timeout     time.Duration
 	backoff     *settle.Backoff // nil: not set
 	maxAttempts int
+	version     *int // nil: not set
 	defaults    []Option
 }
 
@@ -212,6 +215,8 @@ func newPolicy(name string, settings []Setting) policy {
 		reject(name, "Timeout", fmt.Sprintf("%v is negative", p.timeout), "use a positive value, or remove it")
 	case p.maxAttempts < 0:
 		reject(name, "MaxAttempts", fmt.Sprintf("%d is negative", p.maxAttempts), "use a positive value, or remove it")
+	case p.declaredVersion() < 1:
+		reject(name, "Version", fmt.Sprintf("%d is not positive", *p.version), "use 2 for the first change")
 	}
 	for _, n := range p.names() {
 		if n == "" || len(n) > maxName || !utf8.ValidString(n) || strings.ContainsFunc(n, unicode.IsControl) {

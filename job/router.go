@@ -29,7 +29,9 @@ type Router struct {
 	unknown unknownTypes
 
 	link
-	awaited sync.Map // the [Awaitable] values of Use, by their key
+	// awaited has the key of each [Awaitable] of Use, and the workflow.Receiver for each name of a signal.
+	awaited    sync.Map
+	hasSignals atomic.Bool
 
 	warned sync.Map // the types and messages of [execution.warnOnce]
 }

@@ -19,7 +19,7 @@ func (c *stepCall) checkLimits() error {
 	switch p := &c.limits; {
 	case p.timeout < 0, p.maxAttempts < 0:
 		return settle.Permanent(errors.New("its Timeout or MaxAttempts is negative; use a positive value, or remove it"))
-	case p.former != nil, p.defaults != nil:
+	case p.version != nil, p.former != nil, p.defaults != nil:
 		return settle.Permanent(errors.New("a step accepts only the settings MaxAttempts, Timeout and Backoff; pass the others to job.Define"))
 	}
 	return nil

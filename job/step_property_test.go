@@ -424,7 +424,7 @@ func (s *simulation) LoadRows(context.Context, string) ([][]byte, error) {
 	return nil, errors.ErrUnsupported
 }
 
-func (s *simulation) Load(context.Context) (column []byte, err error) {
+func (s *simulation) Load(context.Context, int) (column []byte, err error) {
 	err = s.roundTrip(func() { column = s.column })
 	return column, err
 }

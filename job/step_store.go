@@ -39,8 +39,14 @@ func (s *stepper) load(ctx context.Context) error {
 		return err
 	}
 	hasSeed := stored.Log.Seed != ""
+	version := s.execution.policy.declaredVersion()
 	if !hasSeed { // an early signal has created the column
-		stored.Log.Seed = s.queue.Seed()
+		stored.Log.Begin(s.queue.Seed(), version)
+	}
+	if stored.Log.Version > version {
+		err := fmt.Errorf("%w: the job has version %d, but this worker has version %d", errNewerVersion, stored.Log.Version, version)
+		s.Abort(err)
+		return err
 	}
 	if err := s.Load(stored); err != nil {
 		return unreadable(err)
@@ -56,7 +62,7 @@ func (s *stepper) load(ctx context.Context) error {
 func (s *stepper) read(ctx context.Context) (stored history.Stored, err error) {
 	var column []byte
 	err = s.retry(ctx, func(ctx context.Context) (err error) {
-		column, err = s.queue.Load(ctx)
+		column, err = s.queue.Load(ctx, s.execution.policy.declaredVersion())
 		return err
 	})
 	if err != nil {

@@ -28,6 +28,8 @@ type stepper struct {
 	cutShort atomic.Bool   // the handler's context was cancelled during a step, as in a shutdown
 	openTx   atomic.Pointer[openTx]
 
+	receiving sync.Mutex // held by a wait from reading the job's signals until it has stored one
+
 	childrenMu sync.Mutex           // guards batches, and is held while they are read
 	batches    map[string]readBatch // by their ids; nil until the first is read
 }

@@ -59,22 +59,18 @@ type unknownJob struct {
 	snoozes int           // the latest Delivery.Snoozes
 }
 
-// outcome snoozes d, or dead-letters it if its grace is over.
+// outcome snoozes d, whose type has no handler, or dead-letters it if its grace is over.
 func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.Outcome {
 	d.SetJobPolicy(&unknownMarker)
-	if grace = max(cmp.Or(grace, defaultGrace), 0); grace > 0 {
-		snooze := settle.Snooze(min(grace/10, longestSnooze))
-		over, first := u.see(d, grace, snooze.Delay())
-		if first {
-			d.Logger().Warn("unknown job type: snoozing its jobs", "grace", grace,
-				"hint", "expected during a rolling deploy; otherwise register a handler for the type")
-		}
-		if !over {
-			record.ExplainSnooze(d.Native, "the worker has no handler for the job's type")
-			return snooze
-		}
-	}
-	if d.Type == "" {
+	grace = max(cmp.Or(grace, defaultGrace), 0)
+	snooze, waits := u.snooze(d, grace, "the worker has no handler for the job's type", func() {
+		d.Logger().Warn("unknown job type: snoozing its jobs", "grace", grace,
+			"hint", "expected during a rolling deploy; otherwise register a handler for the type")
+	})
+	switch {
+	case waits:
+		return snooze
+	case d.Type == "":
 		return settle.DeadLetter(fmt.Errorf("%w: the message has no type; set Message.Type or Router.Untyped, then redrive it", ErrUnknownType))
 	}
 	return settle.DeadLetter(fmt.Errorf("%w: %.255q was unknown for %v; register a handler or add it to FormerNames, then redrive the job", ErrUnknownType, d.Type, grace))
@@ -82,18 +78,30 @@ func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.O
 
 // awaitNewerWorker is like outcome for a job that only a worker with newer code can continue.
 func (u *unknownTypes) awaitNewerWorker(d *settle.Delivery, grace time.Duration, cause error) settle.Outcome {
-	if grace = max(cmp.Or(grace, defaultGrace), 0); grace > 0 {
-		snooze := settle.Snooze(min(grace/10, longestSnooze))
-		over, first := u.see(d, grace, snooze.Delay())
-		if first {
-			d.Logger().Warn("job needs a newer worker: snoozing it", "error", cause, "grace", grace, "hint", "expected during a rolling deploy")
-		}
-		if !over {
-			record.ExplainSnooze(d.Native, cause.Error())
-			return snooze
-		}
+	grace = max(cmp.Or(grace, defaultGrace), 0)
+	snooze, waits := u.snooze(d, grace, cause.Error(), func() {
+		d.Logger().Warn("job needs a newer worker: snoozing it", "error", cause, "grace", grace, "hint", "expected during a rolling deploy")
+	})
+	if waits {
+		return snooze
 	}
-	return settle.DeadLetter(fmt.Errorf("job %q found no newer worker for %v: %w", d.Type, grace, cause))
+	return settle.DeadLetter(fmt.Errorf("job %q found no newer worker for %v: %w; deploy that worker, then resume the job", d.Type, grace, cause))
+}
+
+// snooze returns the snooze of a job whose grace lasts, with why as its note. It calls warn at the first job of a type.
+func (u *unknownTypes) snooze(d *settle.Delivery, grace time.Duration, why string, warn func()) (_ settle.Outcome, lasts bool) {
+	if grace == 0 {
+		return settle.Outcome{}, false
+	}
+	snooze := settle.Snooze(min(grace/10, longestSnooze))
+	over, first := u.see(d, grace, snooze.Delay())
+	if first {
+		warn()
+	}
+	if !over {
+		record.ExplainSnooze(d.Native, why)
+	}
+	return snooze, !over
 }
 
 // see records a delivery. It reports whether the job's grace is over, and whether this is the first

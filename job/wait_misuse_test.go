@@ -50,7 +50,7 @@ func TestWaits_RejectMisuse(t *testing.T) {
 		"round is invalid":   awaits(reviewed.For(strings.Repeat("x", 101))),
 		"Signal.For":         inTurn(awaits(reviewed), awaits(reviewed)),
 		"another round":      inTurn(inLoop("loop", awaits(reviewed)), inTurn(sleeps("restart", time.Minute), awaits(reviewed))),
-		"it is a signal":     inStep("reviewed", returns(nil)),
+		"already used":       inTurn(inStep("reviewed", returns(nil)), awaits(reviewed)),
 	} {
 		t.Run(text, func(t *testing.T) {
 			r := workflowRunner(t, work)
@@ -77,7 +77,7 @@ func TestAwait_KeepsRoundsApart(t *testing.T) {
 	r.RunAll()
 	r.Send(reviewed.For("0"), "first")
 	r.RunAll()
-	r.Send(reviewed.For("0"), "repeated")
+	r.Send(reviewed.For("0"), "first")
 	require.Equal(t, settle.ActionSnooze, r.RunAll().Action())
 	r.Advance(time.Hour)
 	require.Equal(t, settle.Ack(), r.RunAll())

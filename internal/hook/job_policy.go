@@ -15,7 +15,7 @@ type JobPolicy struct {
 	OneStart bool
 	// Unknown reports that the router has no handler for the type, and snoozes the job itself.
 	Unknown bool
-	// AwaitsJob reports that the delivery is a signal, which is snoozed until the run of its job has ended.
+	// AwaitsJob reports that the delivery is a signal, which is snoozed until its job reads and deletes it.
 	AwaitsJob bool
 	// Types lists all job types of the router. It is nil if Unknown or AwaitsJob is set.
 	Types JobTypes

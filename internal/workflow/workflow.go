@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"math"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
@@ -22,8 +23,8 @@ const ChildHeader = "x-settle-child"
 
 // Host serves the handlers of one router. It is safe for concurrent use.
 type Host interface {
-	// Accept makes the process deliver a signal. check validates a value, and returns the JSON to store.
-	Accept(signal string, check func(*settle.Delivery) (json.RawMessage, error))
+	// Accept makes the process deliver a signal or the messages of a mailbox.
+	Accept(Receiver)
 	// UseChildren makes the process maintain child jobs.
 	UseChildren()
 	// ReadableFormat returns the newest format of steps that all live workers of the table read.
@@ -51,14 +52,18 @@ type Origin struct {
 	DB           any // an *engine.Database
 	Table        sqlq.Table
 	ID           string
+	Created      time.Time      // by the database's clock, or zero
 	HasDeadTable bool           // its dead letters move to another table
 	Values       hook.RunValues // select the queue's own account, if a pool's hook selects one
 }
 
 // Job is the database's side of one running job. The Native value of a delivery may implement it too.
 type Job interface {
-	// SignalPending reports whether a signal for the job has been sent, but not delivered yet.
-	SignalPending(ctx context.Context, signal, round string) (bool, error)
+	// Unread returns the job's first limit signals with one of the names, in the order of their row ids. If after is
+	// not empty, they follow that id. Their values are unchecked.
+	Unread(ctx context.Context, names []string, after string, limit int) ([]Signal, error)
+	// Abandon makes the job's unread signals due, because the job is about to end. They then become dead letters.
+	Abandon(ctx context.Context) error
 	// IsOrdered reports whether the job blocks the other jobs of its key until it ends.
 	IsOrdered() bool
 	// Children returns the children of those batches that have finished, each list in any order. A batch that no

@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -76,6 +77,14 @@ func withRows(column []byte, rows [][]byte) steplog.Log {
 	return log
 }
 
+// Origin implements [workflow.Row].
+func (m *memoryRecord) Origin() workflow.Origin {
+	if m.family == nil || m.parent == nil {
+		return workflow.Origin{ID: "1"}
+	}
+	return workflow.Origin{ID: m.parent.id}
+}
+
 func (m *memoryRecord) Record() record.Writer { return m }
 
 func (m *memoryRecord) StepStore() steplog.Store { return m }
@@ -109,7 +118,7 @@ func (m *memoryRecord) hasSnoozed() bool {
 	return m.snoozed
 }
 
-func (m *memoryRecord) Load(context.Context) ([]byte, error) { return m.stored(), nil }
+func (m *memoryRecord) Load(context.Context, int) ([]byte, error) { return m.stored(), nil }
 
 func (m *memoryRecord) LoadRows(context.Context, string) ([][]byte, error) {
 	m.mu.Lock()
@@ -156,6 +165,9 @@ func (m *memoryRecord) Swap(_ context.Context, _ any, w *steplog.Write) (string,
 		}
 	}
 	m.column = []byte(w.Column)
+	if w.Taken != "" {
+		m.take(w.Taken)
+	}
 	if m.rows == nil {
 		m.rows = map[string][]byte{}
 	}

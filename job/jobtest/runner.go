@@ -134,7 +134,7 @@ func (r *Runner) Advance(d time.Duration) {
 	r.t.Helper()
 	err := r.edit(func(log *steplog.Log) {
 		for i := range log.Entries {
-			if e := &log.Entries[i]; !e.Until.IsZero() {
+			if e := &log.Entries[i]; !e.Until.IsZero() && e.HasDeadline() {
 				wasOver := time.Until(e.Until) <= 0 || !e.Received.IsZero()
 				e.At = e.At.Add(-d)
 				e.Until = e.Until.Add(-d)
@@ -145,8 +145,22 @@ func (r *Runner) Advance(d time.Duration) {
 	if err != nil {
 		r.t.Fatalf("jobtest: %v", err)
 	}
+	for i := range r.family.unread {
+		r.family.unread[i].Sent = r.family.unread[i].Sent.Add(-d)
+	}
 	for _, child := range r.Children() {
 		child.Advance(d)
+	}
+}
+
+// SetVersion makes the job one that a worker with an earlier [job.Version] has begun. Call it before the first run.
+func (r *Runner) SetVersion(version int) {
+	r.t.Helper()
+	if len(r.last.stored()) > 0 {
+		r.t.Fatalf("jobtest: the job has its version already; call SetVersion before its first run")
+	}
+	if err := r.edit(func(log *steplog.Log) { log.Begin(r.last.Seed(), version) }); err != nil {
+		r.t.Fatalf("jobtest: %v", err)
 	}
 }
 
@@ -163,7 +177,7 @@ func (r *Runner) edit(change func(*steplog.Log)) error {
 	return err
 }
 
-// Steps returns the names of the stored steps, loops, waits and signals, in the order in which they were
+// Steps returns the names of the stored steps, loops and waits, in the order in which they were
 // first stored. The steps inside a finished iteration of a loop are no longer stored.
 func (r *Runner) Steps() (names []string) {
 	for _, e := range r.last.whole().Entries {

@@ -2,7 +2,6 @@ package jobtest
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 	"strconv"
 	"sync"
@@ -11,11 +10,10 @@ import (
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/workflow"
-	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file keeps the signals and the children of a job in memory.
+// This file keeps the children of a job in memory.
 
 // maxSnoozes ends the test of a job that would snooze indefinitely.
 const maxSnoozes = 1000
@@ -60,53 +58,6 @@ func (r *Runner) isBlocked() bool {
 	})
 }
 
-// Send sends a signal to the job, which receives it in its next run. Send fails the test if [job.Signal.Send] would
-// return an error.
-func (r *Runner) Send[T any](signal *job.Signal[T], value T) {
-	r.t.Helper()
-	if err := signal.Send(r.t.Context(), mailbox{r}, r.id, value); err != nil {
-		r.t.Fatalf("jobtest: %v", err)
-	}
-}
-
-// mailbox is the table through which a runner's job receives signals.
-type mailbox struct{ r *Runner }
-
-func (mailbox) Table() sqlq.Table { return sqlq.Jobs("jobs", "default") }
-
-func (m mailbox) Get(context.Context, string) (sqlq.Info, error) {
-	info := sqlq.Info{ID: m.r.id, Steps: m.r.last.stored(), Final: m.r.final}
-	if info.Final != "" && info.Final != sqlq.FinalDead {
-		info.Processed = m.r.deliver().Published
-	}
-	return info, nil
-}
-
-func (m mailbox) StepRows() workflow.StepRows { return stepRows{r: m.r} }
-
-// stepRows has the part of [workflow.StepRows] that a sender uses.
-type stepRows struct {
-	workflow.StepRows
-	r *Runner
-}
-
-func (s stepRows) Find(_ context.Context, _, _, name string) ([]steplog.Entry, error) {
-	_, rows := s.r.last.snapshot()
-	row, found := rows[steplog.KeyOf(name)]
-	if !found {
-		return nil, nil
-	}
-	e, err := steplog.ParseRow(row)
-	return []steplog.Entry{e}, err
-}
-
-func (m mailbox) Publish(_ context.Context, msgs ...settle.Message) error {
-	signal := workflow.SignalOf(msgs[0].Type, deliveryOf(msgs[0]))
-	return m.r.edit(func(log *steplog.Log) {
-		m.r.woken = log.Receive(signal.Entry(), json.RawMessage(signal.Value), m.r.nextRun()) || m.r.woken
-	})
-}
-
 // Children returns the runners of the job's children, in the order in which they were started.
 func (r *Runner) Children() []*Runner {
 	r.family.mu.Lock()
@@ -134,11 +85,11 @@ func (r *Runner) Resume() {
 type family struct {
 	parent *Runner // nil for a single delivery, whose children never run
 
-	mu      sync.Mutex  // guards batches
+	mu      sync.Mutex // guards the fields below
+	unread  []unreadSignal
+	sent    int         // counts the signals, for their ids
 	batches [][]*Runner // the id of a batch is its index
 }
-
-func (f *family) SignalPending(context.Context, string, string) (bool, error) { return false, nil }
 
 func (f *family) IsOrdered() bool { return false }
 

@@ -57,7 +57,7 @@ func TestRunAll_RunsChildrenAndStopsAtASignal(t *testing.T) {
 	require.Len(t, r.Children(), 3)
 	assert.Equal(t, 9, jobtest.Result[int](r.Children()[2]))
 	r.Send(approved, true)
-	r.Send(approved, false)
+	r.Send(approved, true)
 	assert.Equal(t, settle.Ack(), r.RunAll())
 	assert.Equal(t, 14, jobtest.Result[int](r))
 }

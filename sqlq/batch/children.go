@@ -38,9 +38,14 @@ type parent struct {
 // IsOrdered implements [workflow.Job].
 func (p *parent) IsOrdered() bool { return p.Table.FIFO }
 
-// SignalPending implements [workflow.Job].
-func (p *parent) SignalPending(ctx context.Context, signal, round string) (bool, error) {
-	return p.bs.admin.SignalPending(p.Values.Replace(ctx), workflow.Signal{Name: signal, Round: round, Job: p.ID})
+// Unread implements [workflow.Job].
+func (p *parent) Unread(ctx context.Context, names []string, after string, limit int) ([]workflow.Signal, error) {
+	return p.bs.admin.UnreadSignals(p.Values.Replace(ctx), p.Origin, names, after, limit)
+}
+
+// Abandon implements [workflow.Job].
+func (p *parent) Abandon(ctx context.Context) error {
+	return p.bs.admin.AbandonSignals(p.Values.Replace(ctx), p.ID)
 }
 
 // Start implements [workflow.Job].

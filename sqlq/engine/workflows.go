@@ -23,8 +23,8 @@ func init() { admin.Of = func(owner any) *admin.Queue { return owner.(*Queue).ad
 // or in a dead-letter table. It returns [errors.ErrUnsupported] unless the table has the columns of [sqlq.Jobs].
 func (q *Queue) Resume(ctx context.Context, id string) error { return q.admin.Resume(ctx, id) }
 
-// DeliverSignal stores a signal in its job, which may be in any queue of the table. It returns sqlq.ErrInFlight
-// while a worker may hold the job. It is meant for package app.
-func DeliverSignal(ctx context.Context, table *Queue, signal workflow.Signal) error {
+// DeliverSignal wakes the job of a signal if it waits for that signal. The job may be in any queue of the table.
+// DeliverSignal is meant for package app.
+func DeliverSignal(ctx context.Context, table *Queue, signal workflow.Signal) (workflow.Progress, error) {
 	return table.admin.DeliverSignal(ctx, signal)
 }

@@ -47,17 +47,18 @@ func (s *shape) trusted() bool { return s.encodes && s.decodes && !s.borrows }
 // field is a field of a struct, or of a struct that it embeds.
 type field struct {
 	site
-	index   []int
-	goName  string
-	name    string // in JSON
-	tagged  bool   // the name is from a tag
-	quoted  bool   // a number is encoded as a string
-	sparse  bool   // JSON omits its zero value
-	behind  bool   // it is behind a pointer that decoding cannot set
-	embeds  bool   // it has the embed option
-	formats bool   // it has the format option
-	misread bool   // JSON takes another name than its tag shows
-	omitted string // why JSON omits it, or empty
+	index    []int
+	goName   string
+	name     string // in JSON
+	tagged   bool   // the name is from a tag
+	quoted   bool   // a number is encoded as a string
+	sparse   bool   // JSON omits its zero value
+	optional bool   // its tag has omitempty or omitzero
+	behind   bool   // it is behind a pointer that decoding cannot set
+	embeds   bool   // it has the embed option
+	formats  bool   // it has the format option
+	misread  bool   // JSON takes another name than its tag shows
+	omitted  string // why JSON omits it, or empty
 }
 
 var (
@@ -188,7 +189,8 @@ func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
 			site: site{f.Type, at.addressable}, index: f.Index, goName: f.Name, name: cmp.Or(name, f.Name), tagged: name != "",
 			quoted: slices.Contains(options, "string"), embeds: slices.Contains(options, "embed"),
 			formats: slices.ContainsFunc(options, isFormat), misread: name != written,
-			sparse: slices.Contains(options, "omitzero") || slices.Contains(options, "omitempty") && f.Type.Kind() != reflect.Struct,
+			optional: slices.Contains(options, "omitzero") || slices.Contains(options, "omitempty"),
+			sparse:   slices.Contains(options, "omitzero") || slices.Contains(options, "omitempty") && f.Type.Kind() != reflect.Struct,
 		}
 		inner := own.site
 		if inner.Kind() == reflect.Pointer {

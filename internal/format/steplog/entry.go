@@ -13,14 +13,18 @@ const (
 	Sleep = "sleep"
 	// Await is a wait for a signal. It is named by [SignalName], and keeps the signal's value.
 	Await = "await"
-	// Signal is a signal that the handler has not awaited yet. Its entry later becomes an Await.
+	// First is a wait for the earliest of several signals and mailboxes, or for one mailbox. It keeps the value.
+	First = "first"
+	// Signal is a stored signal that the handler has not awaited yet. It is read, but never written: an unread
+	// signal stays in its own row.
 	Signal = "signal"
 	// Children is a call of child jobs.
 	Children = "children"
 
 	// Begun marks the name of a step that has no result yet. It says which scope owns the name.
 	Begun = "begun"
-	// Retired marks a name that a finished iteration has used, so that no other scope gets its key.
+	// Retired marks a name that a finished iteration has used, so that no other scope gets its key. With a Digest, it
+	// marks a signal that a First has received.
 	Retired = "retired"
 )
 
@@ -33,7 +37,7 @@ type Entry struct {
 	Value      json.RawMessage `json:"value,omitempty"`      // the result, the cursor or the signal
 	Iterations int             `json:"iterations,omitempty"` // finished iterations of a loop
 	More       bool            `json:"more,omitempty"`       // the loop is unfinished
-	Until      time.Time       `json:"until,omitzero"`       // the end of a sleep, or the deadline of an Await
+	Until      time.Time       `json:"until,omitzero"`       // the end of a sleep, or the deadline of an Await or First
 
 	// Old entries may lack both of these.
 	Scope  string `json:"scope,omitempty"`  // the loop iteration that it belongs to, or "/"
@@ -50,15 +54,22 @@ type Entry struct {
 	// Failure is the final failure of a Step, or the failure of the last start of a Begun one.
 	Failure *Failure `json:"failure,omitempty"`
 
-	// WaitsAfter is the latest run that has stopped at this Await or Children.
+	// WaitsAfter is the latest run that has stopped at this Await, First or Children.
 	WaitsAfter Run `json:"waits_after,omitzero"`
 
 	Received time.Time `json:"received,omitzero"`   // when the signal arrived
-	TimedOut bool      `json:"timed_out,omitempty"` // the Await has ended without its signal
+	TimedOut bool      `json:"timed_out,omitempty"` // the wait has ended without a signal
+	Trace    string    `json:"trace,omitempty"`     // the signal's traceparent header
+
+	// Signals and Mailboxes are what a First waits for, and From is the one that it has received. Signals are named
+	// by [SignalName].
+	Signals   []string `json:"signals,omitempty"`
+	Mailboxes []string `json:"mailboxes,omitempty"`
+	From      string   `json:"from,omitempty"`
 
 	Batch   string   `json:"batch,omitempty"`   // of the children; empty if there are none
 	Count   int      `json:"count,omitempty"`   // of the children
-	Digest  string   `json:"digest,omitempty"`  // of their arguments
+	Digest  string   `json:"digest,omitempty"`  // of their arguments, or of a signal whose Value is dropped
 	Revive  bool     `json:"revive,omitempty"`  // the job was resumed, and its failed children are yet to run again
 	Tries   []string `json:"tries,omitempty"`   // the names of the calls of job.Try around the children
 	Outcome *Outcome `json:"outcome,omitempty"` // set once the call is final
@@ -88,12 +99,15 @@ func (e Entry) IsMark() bool { return e.Kind == Begun || e.Kind == Retired }
 // IsOpenCall reports whether e is a call of children whose outcome can still change.
 func (e Entry) IsOpenCall() bool { return e.Batch != "" && e.Outcome == nil }
 
-// IsOpenAwait reports whether e is an Await that has neither received its signal nor timed out.
-func (e Entry) IsOpenAwait() bool { return e.Kind == Await && e.Received.IsZero() && !e.TimedOut }
+// IsAwait reports whether e is a wait for signals: an Await or a First.
+func (e Entry) IsAwait() bool { return e.Kind == Await || e.Kind == First }
+
+// IsOpenAwait reports whether e is a wait for signals that has neither received one nor timed out.
+func (e Entry) IsOpenAwait() bool { return e.IsAwait() && e.Received.IsZero() && !e.TimedOut }
 
 // Format returns the oldest format that can hold e.
 func (e Entry) Format() int {
-	if e.Starts > 0 || e.Failure != nil || e.Outcome != nil {
+	if e.Starts > 0 || e.Failure != nil || e.Outcome != nil || e.Kind == First {
 		return 2
 	}
 	return 1
@@ -102,7 +116,7 @@ func (e Entry) Format() int {
 // Size estimates the bytes of e as JSON in UTF-8.
 func (e Entry) Size() int {
 	const ofMembers, ofMark, ofChild = 80, 30, 30
-	size := len(e.Name) + len(e.Scope) + len(e.Parent) + len(e.Value) + len(e.Result) + len(e.Damaged)
+	size := len(e.Name) + len(e.Scope) + len(e.Parent) + len(e.Value) + len(e.Result) + len(e.Damaged) + len(e.Digest) + len(e.Trace)
 	if e.Failure != nil {
 		size += len(e.Failure.Text)
 	}
@@ -124,12 +138,14 @@ func (e Entry) Status() string {
 		return "sleeps until " + e.Until.UTC().Format(time.RFC3339)
 	case e.Kind == Sleep:
 		return "slept until " + e.Until.UTC().Format(time.RFC3339)
+	case e.From != "":
+		return fmt.Sprintf("received %q at %s", e.From, e.Received.UTC().Format(time.RFC3339))
 	case !e.Received.IsZero():
 		return "received at " + e.Received.UTC().Format(time.RFC3339)
 	case e.TimedOut:
 		return "timed out at " + e.Until.UTC().Format(time.RFC3339)
-	case e.Kind == Await:
-		return "waits for its signal until " + e.Until.UTC().Format(time.RFC3339)
+	case e.IsAwait():
+		return e.awaitStatus()
 	case e.Kind == Children && e.Count == 1:
 		return "started 1 child job"
 	case e.Kind == Children:

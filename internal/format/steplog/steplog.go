@@ -50,6 +50,18 @@ type Header struct {
 	// Seed is the text from which idempotency keys are derived. It is stored, because a redrive can
 	// change the values from which it was computed.
 	Seed string `json:"seed"`
+	// Version is that of the worker which stored the seed; see job.Version. 0 means 1. It is stored behind the
+	// members that SQL reads.
+	Version int `json:"-"`
+}
+
+// Begin sets the seed and the version of a job that makes its first call.
+func (h *Header) Begin(seed string, version int) {
+	h.Seed = seed
+	if version > 1 {
+		h.Version = version
+		h.Format = 2
+	}
 }
 
 // SQL reads and writes the header as text. It finds these within the first FlagsLength characters, except
@@ -87,9 +99,10 @@ type column[S any] struct {
 }
 
 type steps struct {
-	// Kind is [Step] if there are rows. SQL searches for that text to find a job that has stored a step.
+	// Kind is [Step] if there are rows or a [First]. SQL searches for that text to find a job that has stored a step.
 	Kind string `json:"kind,omitempty"`
 	Rows
+	Version int     `json:"version,omitempty"`
 	Entries []Entry `json:"entries,omitempty"`
 }
 
@@ -106,8 +119,8 @@ func (l Log) Encode() (string, error) {
 
 func (l Log) stored() any {
 	if l.Format > 1 {
-		s := steps{Rows: l.Rows, Entries: slices.Concat(l.Entries, l.Marks)}
-		if l.Rows.Count > 0 {
+		s := steps{Rows: l.Rows, Version: l.Version, Entries: slices.Concat(l.Entries, l.Marks)}
+		if l.Rows.Count > 0 || slices.ContainsFunc(l.Entries, func(e Entry) bool { return e.Kind == First }) {
 			s.Kind = Step
 		}
 		return column[*steps]{Header: l.Header, Steps: &s}
@@ -144,6 +157,7 @@ func Parse(stored []byte) (Log, error) {
 		return Log{}, fmt.Errorf("the stored steps are unreadable: %w", err)
 	}
 	l := Log{Header: c.Header, Rows: s.Rows}
+	l.Version = s.Version
 	l.Add(s.Entries...)
 	for _, name := range slices.Sorted(maps.Keys(c.Begun)) {
 		if scope := c.Begun[name]; scope == retiredScope {

@@ -16,8 +16,8 @@ var ErrInTransaction = fmt.Errorf("steps cannot run in a transactional or inbox 
 // Store reads and writes the steps of one delivery. Its errors match settle.ErrLeaseLost if the
 // delivery no longer holds its job. Calls of its methods that do I/O must not overlap.
 type Store interface {
-	// Load returns the column. It may first store a seed for a job that has no steps.
-	Load(ctx context.Context) ([]byte, error)
+	// Load returns the column. It may first store a seed and the given version for a job that has no steps.
+	Load(ctx context.Context, version int) ([]byte, error)
 	// LoadRows returns the Entry of each of the job's rows with the given [Rows].ID, in any order.
 	LoadRows(ctx context.Context, rowsID string) ([][]byte, error)
 	// CheckRows returns nil if the job can have rows, and otherwise an error that names the remedy.
@@ -43,6 +43,9 @@ type Write struct {
 	RowsID string   // see [Rows].ID
 	Delete []string // the keys of the rows to delete, before Insert is applied
 	Insert []Row
+
+	// Taken is the row id of a signal that the write stores, or empty. That row is deleted.
+	Taken string
 }
 
 // Head returns the [Head] of the new column.

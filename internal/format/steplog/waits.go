@@ -1,12 +1,6 @@
 package steplog
 
-import (
-	"encoding/json"
-	"errors"
-	"fmt"
-	"strings"
-	"time"
-)
+import "time"
 
 // This file has the rules for waits that the worker, the delivery of signals and the tools share.
 
@@ -33,52 +27,4 @@ func (l Log) Waiting(next Run) (entries []Entry) {
 		}
 	}
 	return entries
-}
-
-// SignalName returns the name of the entry for one round of a signal. round may be empty.
-func SignalName(signal, round string) string {
-	if round == "" {
-		return signal
-	}
-	return signal + "/" + round
-}
-
-// SplitSignalName is the inverse of [SignalName].
-func SplitSignalName(name string) (signal, round string) {
-	signal, round, _ = strings.Cut(name, "/")
-	return signal, round
-}
-
-// ErrTooLate rejects a signal that its job can no longer receive.
-var ErrTooLate = errors.New("the signal is too late")
-
-// Accepts reports whether the log would store a signal. It returns false without an error if it already has one
-// with that name, because the first value wins.
-func (l Log) Accepts(name string) (bool, error) {
-	e, found := l.Find(name)
-	switch {
-	case !found:
-		return true, nil
-	case e.TimedOut:
-		return false, fmt.Errorf("%w: the job's wait %s", ErrTooLate, e.Status())
-	case e.Kind != Await && e.Kind != Signal:
-		return false, errors.New("the job has a " + e.Kind + " with the signal's name; rename one of them")
-	}
-	return e.Received.IsZero(), nil
-}
-
-// Receive stores a signal that the log [Log.Accepts]. It reports whether a job whose next run is next waited for it.
-func (l *Log) Receive(name string, value json.RawMessage, next Run) (waited bool) {
-	now := time.Now().UTC()
-	i := l.Index(name)
-	if i < 0 {
-		i = len(l.Entries)
-		l.Entries = append(l.Entries, Entry{Name: name, Kind: Signal, At: now})
-	}
-	e := &l.Entries[i]
-	waited = e.Waits(next)
-	e.Value = value
-	e.Received = now
-	l.Revision = NewRevision()
-	return waited
 }

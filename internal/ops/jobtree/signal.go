@@ -139,7 +139,7 @@ func (r Reader) Accepts(ctx context.Context, job *sqlq.Job, s Signal) error {
 
 // Send sends a signal that the job [Reader.Accepts].
 func (r Reader) Send(ctx context.Context, job *sqlq.Job, s Signal) error {
-	return s.to(job.ID).Send(ctx, r.Jobs)
+	return workflow.Sender{To: r.Jobs}.Send(ctx, s.to(job.ID))
 }
 
 // hasSignals reports whether the jobs of a table can receive signals.

@@ -14,7 +14,7 @@ import (
 // This file has the rules for waits, failures and concurrency. None of them depends on goroutines or on timing.
 //
 // A branch is the context of the handler, or of a function that a step, an iteration or job.Parallel runs. A wait is
-// a call of Sleep, Await, Call or Map.
+// a call of Sleep, First, Await, Receive, Call or Map.
 //
 //   - A wait that is not over stops its branch. Every later call in that branch returns the wait's error.
 //   - A failed step stops its branch too, because a later run may see it succeed. Only the failed steps may be

@@ -40,6 +40,7 @@ type History struct {
 
 	running  map[*function]bool // the functions of steps and loops that have not returned
 	unstored int                // the calls whose function has begun outside a transaction, and that are not stored
+	awaited  map[string]*Call   // the latest call that has waited for each signal
 	ended    map[string]*Ended  // the calls of children that have returned but are not final, by name
 
 	fatal      error // a misuse that dead-letters the job, because the next run may not detect it
@@ -54,7 +55,7 @@ type History struct {
 
 // New returns the history of a run. startsOnce reports that the job's attempt limit is 1.
 func New(run steplog.Run, startsOnce bool) *History {
-	return &History{run: run, startsOnce: startsOnce, running: map[*function]bool{}, ended: map[string]*Ended{}}
+	return &History{run: run, startsOnce: startsOnce, running: map[*function]bool{}, awaited: map[string]*Call{}, ended: map[string]*Ended{}}
 }
 
 // Stored is what a run has read before its first step.
@@ -79,6 +80,22 @@ func (h *History) Load(s Stored) error {
 	}
 	h.names = newNames(&h.stored)
 	return nil
+}
+
+// Version returns the job's version, once the steps are loaded.
+func (h *History) Version() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return max(h.stored.header.Version, 1)
+}
+
+// Fail refuses all further calls with err, and fails the run with it whatever its handler returns.
+func (h *History) Fail(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.halted = cmp.Or(h.halted, err)
+	h.ownFailure = true
+	h.root.failures = append(h.root.failures, &failure{err: err, stops: true, skipped: true})
 }
 
 // Root returns the branch of the handler.

@@ -35,7 +35,7 @@ var errNameRace = settle.Permanent(fmt.Errorf("%w, by concurrent work; give the 
 // steps share the name, the run that finds one of them stored fails permanently.
 var errStillRunning = fmt.Errorf("%w, by a call that is still running; to limit a step's time, pass job.Timeout and wait for the step to return", ErrDuplicateStep)
 
-var errAwaitedTwice = settle.Permanent(fmt.Errorf("%w; a job receives each signal once, so await another round with Signal.For", ErrDuplicateStep))
+var errAwaitedTwice = settle.Permanent(fmt.Errorf("%w; a job receives each signal once, so await another round with Signal.For, or use a mailbox", ErrDuplicateStep))
 
 const (
 	handlerScope = "/"

@@ -18,6 +18,7 @@ import (
 type Change struct {
 	Put   []steplog.Entry // each replaces the entry with its name
 	Final []*Ended        // the calls of children that become final
+	Taken string          // see [steplog.Write]
 }
 
 // Storing returns the change that stores one entry.
@@ -46,6 +47,7 @@ func (h *History) Prepare(change Change, now time.Time) (*Revision, error) {
 		return nil, h.halted
 	}
 	r := &Revision{edits: map[string]*steplog.Entry{}}
+	r.Taken = change.Taken
 	for name, e := range h.names.amended {
 		r.edits[name] = &e
 	}
@@ -64,7 +66,7 @@ func (h *History) Prepare(change Change, now time.Time) (*Revision, error) {
 			r.edits[holder.Name] = &holder
 		}
 		r.edits[e.Name] = &e
-		r.progress = r.progress || e.Kind == steplog.Step || e.Kind == steplog.Loop || e.Kind == steplog.Await && !e.IsOpenAwait()
+		r.progress = r.progress || e.Kind == steplog.Step || e.Kind == steplog.Loop || e.IsAwait() && !e.IsOpenAwait()
 		finishesIteration = finishesIteration || e.Kind == steplog.Loop
 	}
 
@@ -102,8 +104,11 @@ func (h *History) sweep(r *Revision, names []string) {
 
 		// An Await stays, so that its signal cannot be received again. The mark of a failed step keeps its scope
 		// for [Call.RetriesWithNewKey]. Both are written again only if they shrink.
-		case e.Value != nil, e.Starts > 0:
-			e.Value = nil
+		case e.Value != nil:
+			e.Digest = steplog.DigestOf(e.Value)
+			e.Value, e.Trace = nil, ""
+			r.edits[name] = &e
+		case e.Starts > 0:
 			e.Starts, e.Failure = 0, nil
 			r.edits[name] = &e
 		}

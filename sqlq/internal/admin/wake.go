@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/steplog"
@@ -31,7 +32,11 @@ type waiter struct {
 	isCancelled  bool // set even if a worker may still hold it
 	next         steplog.Run
 	log          steplog.Log
-	err          error // why the job cannot be changed; the other fields are then invalid
+	created      time.Time
+	ahead        time.Duration // how far this process's clock is ahead of the database's
+	err          error         // why the job cannot be changed; the other fields are then invalid
+	isClaimed    bool          // a worker may hold it
+	heldSteps    string        // its Steps column then
 
 	// What save writes.
 	steps string // the new Steps column, or empty
@@ -61,7 +66,9 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 	fields := []string{
 		l.Out(schema.RoleID, "t"), flag(claimed + " OR " + justCancelled), flag(marked), stateExpression(l, false), l.Out(schema.RoleGroup, "t"),
 		column(schema.RoleFinalState), column(schema.RoleAttempt), column(schema.RoleSnoozes), column(schema.RoleSteps),
+		createdOf(l), databaseNow(l),
 	}
+	asked := time.Now()
 	keys := l.ParseIDs(ids)
 	found := make(waiters, len(keys))
 	err := j.readByID(ctx, tx, keys, fields, skipLocked, func(rows driver.Rows) error {
@@ -70,15 +77,20 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 		var state sqlq.State
 		var final, steps sql.NullString
 		var snoozes sql.NullInt64
-		if err := rows.Scan(&w.id, &isHeld, &isMarked, &state, &w.queue, &final, &w.next.Attempt, &snoozes, &steps); err != nil {
+		var created, now int64
+		if err := rows.Scan(&w.id, &isHeld, &isMarked, &state, &w.queue, &final, &w.next.Attempt, &snoozes, &steps, &created, &now); err != nil {
 			return err
 		}
 		found[schema.IDText(w.id)] = w
 		w.isCancelled = state == sqlq.StateCompleted && final.String == string(sqlq.FinalCancelled)
 		if isHeld == 1 {
 			w.err = sqlq.ErrInFlight
+			w.isClaimed = true
+			w.heldSteps = steps.String
 			return nil
 		}
+		w.created = timeOf(created)
+		w.ahead = asked.Sub(timeOf(now))
 		w.next.Snoozes = int(snoozes.Int64)
 		w.waitsInPlace = isMarked == 1
 		w.isDelayed = state == sqlq.StateDelayed
@@ -103,15 +115,11 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 	})
 }
 
-// of returns the waiter for an id that was passed to lockWaiters, however the caller has spelled it.
-func (all waiters) of(l *schema.Layout, id string) (*waiter, error) {
-	for _, key := range l.ParseIDs([]string{id}) {
-		text := schema.IDText(key)
-		for _, w := range []*waiter{all[text], all[strings.ToLower(text)]} {
-			if w != nil {
-				return w, w.err
-			}
-		}
+// of returns the waiter for an id that was passed to lockWaiters. The id must be spelled as the table spells it, because
+// a job finds its signals by that text.
+func (all waiters) of(id string) (*waiter, error) {
+	if w := all[id]; w != nil {
+		return w, w.err
 	}
 	return nil, sqlq.ErrNotFound
 }
@@ -154,7 +162,7 @@ func (q *Queue) WakeParent(ctx context.Context, tx driver.Execer, id, batch stri
 	if err != nil {
 		return err
 	}
-	w, err := all.of(j.l, id)
+	w, err := all.of(id)
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound), settle.IsPermanent(err): // a job with unreadable steps reports that itself
 		return nil

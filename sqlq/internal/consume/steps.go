@@ -37,12 +37,14 @@ func (r *row) StepStore() steplog.Store {
 }
 
 // Load implements [steplog.Store].
-func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
+func (st *stepStore) Load(ctx context.Context, version int) ([]byte, error) {
 	s := st.r.sess
 	if s.transactional || database.HandlerHasTx(ctx) { // the latter is an inbox's
 		return nil, settle.Permanent(fmt.Errorf("%s: %w", s.source, steplog.ErrInTransaction))
 	}
-	text, err := steplog.Log{Header: steplog.Header{Revision: steplog.NewRevision(), Seed: st.Seed()}}.Encode()
+	header := steplog.Header{Revision: steplog.NewRevision()}
+	header.Begin(st.Seed(), version)
+	text, err := steplog.Log{Header: header}.Encode()
 	if err != nil {
 		return nil, err
 	}
@@ -143,7 +145,7 @@ func (r *row) Origin() workflow.Origin {
 	s := r.sess
 	_, isTable := schema.DeadTarget(&s.queue.Table, s.reg.DeadLetter)
 	return workflow.Origin{
-		DB: s.queue.DB, Table: s.queue.Table.Table, ID: schema.IDText(r.id),
+		DB: s.queue.DB, Table: s.queue.Table.Table, ID: schema.IDText(r.id), Created: r.Published,
 		HasDeadTable: isTable && s.reg.DeadLetter != "", Values: s.background,
 	}
 }

@@ -90,7 +90,20 @@ func (s *core) stepRowsFailed(err error) error {
 	return fmt.Errorf("in the table of steps: %w", err)
 }
 
-func changesRows(w *steplog.Write) bool { return len(w.Delete)+len(w.Insert) > 0 }
+func changesRows(w *steplog.Write) bool { return len(w.Delete)+len(w.Insert) > 0 || w.Taken != "" }
+
+// takeSignal returns the statement that deletes the row of a signal which a job has read.
+func (s *core) takeSignal(row string) (take driver.Step, err error) {
+	l := s.layout
+	id, err := schema.ParseID(l, row)
+	if err != nil {
+		return take, err
+	}
+	take.ByID = true
+	take.SQL, take.Args, err = schema.Bind(s.queue.DB.Dialect,
+		fmt.Sprintf("DELETE FROM %s WHERE %s = %s", l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id")), schema.Args{"id": id})
+	return take, err
+}
 
 // apply runs an update of the column in tx, or in a durable transaction if tx is nil. It changes the rows of w only if
 // the update has found its job, which is then locked. A repetition after a lost reply therefore changes nothing.
@@ -104,6 +117,13 @@ func (st *stepStore) apply(ctx context.Context, tx driver.Execer, update *schema
 	changes, err := s.stepRows().Changes(schema.IDText(st.r.id), w)
 	if err != nil {
 		return false, err
+	}
+	if w.Taken != "" {
+		take, err := s.takeSignal(w.Taken)
+		if err != nil {
+			return false, err
+		}
+		changes = append(changes, take)
 	}
 	both := func(tx driver.Execer) error {
 		if err := st.run(ctx, tx, column); err != nil || !written {

@@ -1,0 +1,50 @@
+package job
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/workflow"
+)
+
+var errNewerVersion = errors.New("a worker with a newer version of its type has begun the job")
+
+// Version declares the version of a type's handler, which is 1 by default. Raise it when you change the handler's
+// steps, and keep the old steps in a branch on [VersionOf] until their jobs have finished.
+//
+// A job keeps the version of the worker that makes its first step, wait or call of VersionOf. A worker with a lower
+// version snoozes the job, and dead-letters it after [Router].UnknownGrace.
+func Version(n int) Setting { return func(p *policy) { p.version = &n } }
+
+func (p *policy) declaredVersion() int { return *cmp.Or(p.version, new(1)) }
+
+// VersionOf returns the version of the running job, which is the same in all its runs; see [Version].
+//
+// If the version cannot be read, no further step starts and the run fails, whatever the handler returns. A job that
+// cannot store steps, as on a broker, has no version of its own, and VersionOf panics.
+func VersionOf(ctx context.Context) int {
+	s, err := stepperOf(ctx)
+	if err != nil {
+		panic("job: VersionOf: " + err.Error())
+	}
+	if err := s.load(ctx); err != nil {
+		s.Fail(fmt.Errorf("job: reading its version: %w", err))
+		return s.execution.policy.declaredVersion()
+	}
+	return s.Version()
+}
+
+// RowID returns the id of the running job's row, which [Signal.Send] and a queue's Get and Cancel take. Delivery.ID
+// differs from it if the job has an [ID], or has passed through an outbox. RowID returns "" unless ctx is that of a
+// [Router]'s handler on a queue table.
+func RowID(ctx context.Context) string {
+	if d, ok := ctx.Value(deliveryKey{}).(*settle.Delivery); ok {
+		if row, ok := d.Native.(workflow.Row); ok {
+			return row.Origin().ID
+		}
+	}
+	return ""
+}
