@@ -44,23 +44,23 @@ func TestPlainSQL_SendsASignal(t *testing.T) {
 	}
 }
 
-// signalWithSQL passes the INSERT of steps.md to exec, and checks that a job receives its value.
+// signalWithSQL passes the INSERT of the manual to exec, and checks that a job receives its value.
 func signalWithSQL[Q app.Queue](t *testing.T, a *app.App[Q], exec func(insert string)) {
-	type review struct{ OK bool }
-	reviewed := job.DefineSignal[review]("doc.reviewed")
-	process := job.Define[struct{}]("doc.process").Returns[review]()
+	type payment struct{ Cents int }
+	paid := job.DefineSignal[payment]("order.paid")
+	process := job.Define[struct{}]("order.checkout").Returns[payment]()
 	ctx, stop := context.WithTimeout(t.Context(), sqltest.Deadline)
 	defer stop()
 	docs := a.Queue("docs", 1)
-	a.Router.Use(reviewed)
-	process.Work(a.Router, func(ctx context.Context, _ struct{}, _ *settle.Delivery) (review, error) {
-		value, _, err := reviewed.Await(ctx, time.Hour)
+	a.Router.Use(paid)
+	process.Work(a.Router, func(ctx context.Context, _ struct{}, _ *settle.Delivery) (payment, error) {
+		value, _, err := paid.Await(ctx, time.Hour)
 		return value, err
 	})
 	require.NoError(t, a.Migrate(ctx))
 	id, err := process.Enqueue(ctx, docs, struct{}{})
 	require.NoError(t, err)
-	for _, block := range fenced.FindAllStringSubmatch(read(t, "steps.md"), -1) {
+	for _, block := range fenced.FindAllStringSubmatch(read(t, "steps-reference.md"), -1) {
 		if block[1] == "sql" {
 			exec(strings.Replace(strings.TrimSpace(block[2]), "4711", id, 1))
 		}
@@ -69,7 +69,7 @@ func signalWithSQL[Q app.Queue](t *testing.T, a *app.App[Q], exec func(insert st
 		defer stop()
 		got, err := process.Wait(ctx, docs, id)
 		assert.NoError(t, err)
-		assert.True(t, got.OK)
+		assert.Equal(t, 250, got.Cents)
 	}()
 	require.NoError(t, a.Run(ctx))
 }

@@ -71,6 +71,8 @@ type (
 	Vector       []float32
 	Doc          struct{ Pages []Page }
 	Review       struct{ OK bool }
+	Payment      struct{ Cents int }
+	Reason       struct{}
 )
 
 var (
@@ -94,7 +96,9 @@ var (
 	Transfer           *job.Type[TransferArgs]
 	Fulfil             *job.Type[Order]
 	Process            *job.Returning[Doc, string]
+	Checkout           *job.Returning[Order, string]
 	Reviewed           *job.Signal[Review]
+	Paid               *job.Signal[Payment]
 
 	sendWelcome   func(context.Context, Email, *settle.Delivery) error
 	sendEmail     func(context.Context, Email, *settle.Delivery) error
@@ -106,6 +110,7 @@ var (
 func _() {
 	var charge func(context.Context, []byte) error
 	var ErrRateLimited, ErrDeclined error
+	var ship, refund func(context.Context) (string, error)
 	var publish func(context.Context, []job.Child[Page, Vector]) (string, error)
 }
 
@@ -304,8 +309,12 @@ func _() {
 	var ledger struct {
 		Book func(ctx context.Context, tx pgx.Tx, order int, charge string) (int64, error)
 	}
-	var docs *postgres.Queue
+	var docs, orders, agents *postgres.Queue
 	var doc Doc
+	var order Order
+	var payment Payment
+	var eventID string
+	var answer func(context.Context, string) (string, error)
 	var ship, refund func(context.Context) (string, error)
 	var extract func(context.Context, Doc) ([]Page, error)
 	var embed func(context.Context, Page, *settle.Delivery) (Vector, error)
@@ -315,6 +324,13 @@ func _() {
 	var cancelOrder func(context.Context, Order) error
 	var file *os.File
 	var importRows func(ctx context.Context, tx pgx.Tx, file *os.File, offset, limit int) (int, error)
+}
+
+// steps-reference.md
+func _() {
+	var reserve, release, charge, authorize, capture func(context.Context) (string, error)
+	var s struct{ Start time.Time }
+	var Unsubscribed *job.Signal[Reason]
 }
 
 // production.md
