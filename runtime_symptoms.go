@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/ops/countcache"
 	"github.com/settlemq/settle/internal/ops/symptom"
-	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/internal/util/panics"
 )
@@ -137,12 +137,12 @@ const (
 func (e *execution) watchSymptoms() {
 	defer e.rt.setSymptoms(nil)
 	var logged map[symptomKey]time.Time
-	for ctxtime.Sleep(e.ctx, e.checkInterval()) {
+	chore.Chore{Every: e.checkInterval()}.Run(e.ctx, func(ctx context.Context, round *chore.Round) error {
 		subs := slices.DeleteFunc(e.rt.Subscriptions(), func(sub *Subscription) bool {
 			return sub.options.Attention.Disabled || sub.removed.Err() != nil
 		})
 		if e.control == nil { // otherwise one process reads them for all
-			readDepths(e.ctx, subs)
+			readDepths(ctx, subs)
 		}
 		all := e.serviceSymptoms()
 		for _, sub := range subs {
@@ -150,7 +150,9 @@ func (e *execution) watchSymptoms() {
 		}
 		logged = logSymptoms(e.logger, all, logged)
 		e.rt.setSymptoms(all)
-	}
+		round.Pause = e.checkInterval()
+		return nil
+	})
 }
 
 func (e *execution) checkInterval() time.Duration {

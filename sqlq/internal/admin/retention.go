@@ -5,13 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/ops/symptom"
-	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/util/logs"
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq"
@@ -68,22 +69,23 @@ func (p *progress) nextRound(every time.Duration) {
 func (r *retention) Name() string { return symptom.RetentionName(r.q.name) }
 
 // Serve implements [settle.Service].
-func (r *retention) Serve(ctx context.Context, report func(error)) error {
+func (r *retention) Serve(ctx context.Context, report func(error)) (unusable error) {
 	if err := r.check(); err != nil {
 		return err
 	}
 	logs.Inherit(ctx, r.Logger)
-	var failing outage.Memory
-	protected := symptom.NewReporter(ctx)
-	defer protected.Set()
 	var at progress
 	var last []*purge // of the last full round; nil if it failed
-	for started := false; ; at.nextRound(r.Every) {
+	var started bool
+	chore.Chore{
+		AtStart: true, Logger: r.Logger.With("service", r.Name()),
+		Log: chore.Messages{Level: slog.LevelError, Failed: "retention failed; retrying", Recovered: "retention recovered"},
+	}.Run(ctx, func(ctx context.Context, round *chore.Round) (err error) {
 		if r.yields != nil && r.yields() {
+			round.Last = true
 			return nil
 		}
 		var purges []*purge
-		var err error
 		first := !started
 		if !r.skipRound(ctx, last) {
 			purges, err = r.prepare(ctx, &at, first)
@@ -96,7 +98,9 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 			started = true
 			report(nil) // the first purge may take long
 		case errors.As(err, &config) && !config.Transient && ctx.Err() == nil:
-			return err
+			round.Last = true
+			unusable = err
+			return nil
 		}
 		if first && r.skipRound(ctx, purges) {
 			purges = nil
@@ -104,24 +108,18 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 		for _, p := range purges {
 			err = errors.Join(err, r.run(ctx, p))
 		}
-		if ctx.Err() != nil {
-			return nil
+		if ctx.Err() == nil {
+			report(symptom.Tolerate(errors.Join(err, r.reportProtected(round.Findings, &at))))
 		}
-		report(symptom.Tolerate(errors.Join(err, r.reportProtected(protected, &at))))
-		pause := min(at.processed.Pause(r.Every), at.dead.Pause(r.Every))
+		round.Pause = min(at.processed.Pause(r.Every), at.dead.Pause(r.Every))
 		if err != nil {
 			last = nil
-			pause = min(pause, retentionRetry)
-			if failing.Begins() {
-				r.Logger.Error("retention failed; retrying", "service", r.Name(), "error", err)
-			}
-		} else if lasted := failing.Ends(); lasted > 0 {
-			r.Logger.Info("retention recovered", "service", r.Name(), "after", lasted)
+			round.Pause = min(round.Pause, retentionRetry)
 		}
-		if !ctxtime.Sleep(ctx, pause) {
-			return nil
-		}
-	}
+		at.nextRound(r.Every)
+		return err
+	})
+	return unusable
 }
 
 // reportProtected lists the rows that the current passes have had to keep. A few are a warning. If they

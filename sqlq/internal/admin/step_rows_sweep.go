@@ -10,10 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/format/steplog"
-	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/util/logs"
-	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -32,8 +30,6 @@ const (
 	sweepIdlePages = 10
 )
 
-var sweepTask = outage.Task{Name: "deleting the steps of deleted jobs", Effect: "the table of steps keeps their rows"}
-
 // stepSweep is what the sweep keeps between its rounds.
 type stepSweep struct {
 	q      *Queue
@@ -44,14 +40,14 @@ type stepSweep struct {
 // SweepStepRows deletes abandoned rows at an interval, until ctx ends. A round on an empty table is one query.
 func (q *Queue) SweepStepRows(ctx context.Context, every time.Duration) {
 	sweep := stepSweep{q: q}
-	var check outage.Check
-	for ctxtime.Sleep(ctx, every) {
+	chore.Chore{
+		Every: every, Name: "deleting the steps of deleted jobs", Effect: "the table of steps keeps their rows",
+		Quiet: func(err error) bool { return errors.Is(err, steprows.ErrMissing) || q.db.Unavailable(err) }, // the consumers report an outage
+	}.Run(ctx, func(ctx context.Context, _ *chore.Round) error {
 		err := sweep.round(ctx)
 		sweep.usable = err == nil
-		if !errors.Is(err, steprows.ErrMissing) && !q.db.Unavailable(err) { // the consumers report an outage
-			check.Record(ctx, logs.Of(ctx), sweepTask, err)
-		}
-	}
+		return err
+	})
 }
 
 func (s *stepSweep) round(ctx context.Context) error {
