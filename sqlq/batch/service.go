@@ -4,15 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/ops/symptom"
-	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -26,6 +26,11 @@ const (
 	pollRest = 4
 	maxRest  = 5 * time.Second // the longest such pause, and the pause after a failure
 )
+
+var serviceMessages = chore.Messages{
+	Level: slog.LevelError, Failed: "batch service failed; retrying", Recovered: "batch service recovered",
+	Hint: "no completion job is lost; it is enqueued once the error is fixed",
+}
 
 var _ settle.Service = (*Batches)(nil)
 
@@ -46,7 +51,6 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.Transient && ctx.Err() == nil {
 		return err
 	}
-	logger := bs.logger(ctx)
 	var (
 		loops  sync.WaitGroup
 		mu     sync.Mutex // guards errs, and orders the reports
@@ -57,44 +61,36 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	notices := newNoticeQueue()
 	defer database.ListenForBatches(bs.db, bs.Table().Name, func(n database.BatchNotice) { notices.add(notice{BatchNotice: n}) })()
 	loops.Go(func() { bs.serveNotices(ctx, notices) })
-	for i, task := range [len(errs)]func(context.Context, *store) (pause time.Duration, err error){finishAll, cancelAll, purged.purgeOld} {
-		loops.Go(func() {
-			var failing outage.Memory
-			sleep := ctxtime.Sleep
-			if i == 1 {
-				sleep = bs.awaitCancellations
+	maintain := func(i int, wake <-chan struct{}, task func(context.Context, *store) (pause time.Duration, err error)) {
+		chore.Chore{
+			Every:   min(2*bs.options.Every, maxRest), // if the tables cannot be read
+			AtStart: true, Wake: wake, WakeDelay: noticeRest, Logger: bs.logger(ctx), Log: serviceMessages,
+		}.Run(ctx, func(ctx context.Context, round *chore.Round) error {
+			err := bs.run(ctx, bs.db.DB, "maintaining batches", func(s *store) (err error) {
+				round.Pause, err = task(ctx, s)
+				return err
+			})
+			if err != nil && !bs.db.Refuses(err) { // a rejection lasts until someone removes its cause
+				round.Pause = min(round.Pause, maxRest)
 			}
-			for pause := time.Duration(0); sleep(ctx, pause); {
-				pause = min(2*bs.options.Every, maxRest) // if the tables cannot be read
-				err := bs.run(ctx, bs.db.DB, "maintaining batches", func(s *store) (err error) {
-					pause, err = task(ctx, s)
-					return err
-				})
-				works := !opened.Load() && (err == nil || bs.canPoll(ctx))
-				if ctx.Err() != nil {
-					return
-				}
-				mu.Lock()
-				if works && !opened.Swap(true) {
-					report(nil) // a restart may meet a bad batch in its first round
-				}
-				errs[i] = err
-				report(symptom.Tolerate(errors.Join(errs[:]...)))
-				mu.Unlock()
-				if err != nil {
-					if !bs.db.Refuses(err) { // a rejection lasts until someone removes its cause
-						pause = min(pause, maxRest)
-					}
-					if failing.Begins() {
-						logger.Error("batch service failed; retrying", "error", err, "hint", "no completion job is lost; it is enqueued once the error is fixed")
-					}
-				} else if lasted := failing.Ends(); lasted > 0 {
-					logger.Info("batch service recovered", "after", lasted)
-				}
+			works := !opened.Load() && (err == nil || bs.canPoll(ctx))
+			if ctx.Err() != nil {
+				return nil
 			}
+			mu.Lock()
+			defer mu.Unlock()
+			if works && !opened.Swap(true) {
+				report(nil) // a restart may meet a bad batch in its first round
+			}
+			errs[i] = err
+			report(symptom.Tolerate(errors.Join(errs[:]...)))
+			return err
 		})
 	}
-	bs.reportStalls(ctx)
+	loops.Go(func() { maintain(0, nil, finishAll) })
+	loops.Go(func() { maintain(1, bs.cancels, cancelAll) })
+	loops.Go(func() { maintain(2, nil, purged.purgeOld) })
+	chore.Chore{Every: stallEvery, Source: bs.Name(), Problem: "Stalled batches cannot be detected."}.Run(ctx, bs.reportStalls)
 	loops.Wait()
 	return nil
 }
@@ -110,49 +106,27 @@ func (bs *Batches) canPoll(ctx context.Context) bool {
 	return err == nil
 }
 
-// reportStalls passes the stalled batches to the runtime until ctx ends. A failed check does not affect
-// the service's readiness, because batches may still finish.
-func (bs *Batches) reportStalls(ctx context.Context) {
-	reporter := symptom.NewReporter(ctx)
-	defer reporter.Set()
-	lastChecked := time.Now()
-	for ctxtime.Sleep(ctx, stallEvery) {
-		var found []symptom.Finding
-		call, end := database.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
-		err := bs.run(call, bs.db.DB, checkingStalls, func(s *store) error {
-			stalls, now, err := s.stalled(call)
-			for _, stall := range stalls {
-				since := time.Now().Add(stall.Since.Sub(now)) // by this process's clock
-				f := symptom.Finding{Kind: symptom.Batch, Source: bs.Name(), Name: stall.ID, Since: since, Text: stall.Text}
-				f.Severity = symptom.BatchSeverity(stall.LeftOpen, stall.Job)
-				if stall.Err != "" {
-					f.Err = errors.New(stall.Err)
-				}
-				found = append(found, f)
+// reportStalls passes the stalled batches to the runtime. A failed check does not affect the service's
+// readiness, because batches may still finish.
+func (bs *Batches) reportStalls(ctx context.Context, round *chore.Round) error {
+	ctx, end := database.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
+	defer end()
+	var found []symptom.Finding
+	err := bs.run(ctx, bs.db.DB, checkingStalls, func(s *store) error {
+		stalls, now, err := s.stalled(ctx)
+		for _, stall := range stalls {
+			since := time.Now().Add(stall.Since.Sub(now)) // by this process's clock
+			f := symptom.Finding{Kind: symptom.Batch, Source: bs.Name(), Name: stall.ID, Since: since, Text: stall.Text}
+			f.Severity = symptom.BatchSeverity(stall.LeftOpen, stall.Job)
+			if stall.Err != "" {
+				f.Err = errors.New(stall.Err)
 			}
-			return err
-		})
-		end()
-		if err == nil {
-			lastChecked = time.Now()
-		} else {
-			found = append(found, symptom.Finding{Kind: symptom.Service, Source: bs.Name(), Since: lastChecked, Text: "Stalled batches cannot be detected.", Err: err})
+			found = append(found, f)
 		}
-		reporter.Set(found...)
-	}
-}
-
-// awaitCancellations is like ctxtime.Sleep, but ends earlier when this process has begun a cancellation.
-func (bs *Batches) awaitCancellations(ctx context.Context, pause time.Duration) bool {
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
-	case <-bs.cancels:
-		return ctxtime.Sleep(ctx, min(pause, noticeRest))
-	}
-	return ctx.Err() == nil
+		return err
+	})
+	round.Findings.Set(found...)
+	return err
 }
 
 // cancelAll cancels the members that Cancel has not reached, or that were added or redriven since.
