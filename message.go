@@ -67,7 +67,7 @@ type Unique struct {
 	// Tell makes Publish return [ErrDuplicate] for a duplicate.
 	Tell bool
 	// Scope selects how long the key is held. The scope of the message being published decides
-	// whether it is a duplicate. UniqueWhileWaiting excludes For.
+	// whether it is a duplicate. Only the default scope allows For.
 	Scope UniqueScope
 	// Replace debounces: a duplicate replaces the message that is waiting with its key, including
 	// the body, headers, type and priority. The new Delay applies unless that message is already due.
@@ -96,6 +96,12 @@ const (
 	//
 	// Queue tables support it, except with a row lock. The outbox rejects it.
 	UniqueWhileWaiting
+	// UniqueWhileKept holds the key for as long as the message's row exists, also after the message has
+	// completed, or was cancelled or dead-lettered. The key is free once the row is deleted. Such keys do
+	// not conflict with those of other scopes.
+	//
+	// Queue tables support it, except with a dead-letter table. The outbox rejects it.
+	UniqueWhileKept
 )
 
 // Headers that settle adds to a dead letter that it copies. A queue table stores the cause in its

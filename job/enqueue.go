@@ -85,6 +85,12 @@ func (t *Type[T]) publish(ctx context.Context, to settle.Publisher, msgs []settl
 		if err = to.Publish(ctx, msgs...); err == nil {
 			err = t.checkSuccessor(ctx, to, &msgs[0], sqlq.Receipt{})
 		}
+		finder, canFind := to.(uniqueFinder)
+		for i := 0; canFind && err == nil && i < len(msgs); i++ {
+			if m := &msgs[i]; m.Unique.Scope == settle.UniqueWhileKept && !settle.IsDryRun(ctx) {
+				ids[i], err = finder.FindUnique(ctx, m.Unique.Key, m.To)
+			}
+		}
 	}
 	if err != nil {
 		err = fmt.Errorf("job %q: %w", t.name, err)
@@ -209,6 +215,15 @@ func Unique(key string) Option { return unique(settle.Unique{Key: key}) }
 // does not count, so a change that is made during a run gets its own job.
 func UniqueWhileWaiting(key string) Option {
 	return unique(settle.Unique{Key: key, Scope: settle.UniqueWhileWaiting})
+}
+
+// UniqueWhileKept skips the job if the queue table has one of the same type and key in any state, also if that is
+// finished, cancelled or dead. Enqueue then returns the first job's id, as [Type.Find] does. The key is free once that
+// job is deleted, usually by retention. It does not conflict with the keys of the other options.
+//
+// Brokers, outboxes and queues with a dead-letter table reject the option with a permanent error.
+func UniqueWhileKept(key string) Option {
+	return unique(settle.Unique{Key: key, Scope: settle.UniqueWhileKept})
 }
 
 // UniqueFor skips the job if one of the same type and key was enqueued within the last d. The id

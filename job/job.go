@@ -35,7 +35,8 @@
 // one type, and [AttemptLimit] and [TimeLimit] for one job.
 //
 // To skip duplicates, use [Unique]. Use [UniqueWhileWaiting] if a change during a run needs another run,
-// [UniqueFor] or [UniquePer] for one job per period, and [Debounce] to run once after a burst.
+// [UniqueFor] or [UniquePer] for one job per period, and [Debounce] to run once after a burst. With [UniqueWhileKept]
+// and [Type.Find], a key such as an order's number names one job for as long as the table keeps it.
 //
 // # Results, progress and steps
 //

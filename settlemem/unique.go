@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -14,6 +15,7 @@ import (
 type keys struct {
 	owners map[string]*message  // the keys without Unique.For
 	held   map[string]time.Time // when each key with Unique.For becomes free
+	kept   map[string]string    // the Message.ID for each key with UniqueWhileKept, which is never freed
 }
 
 // enqueue adds a published message. It reports false if the message is a duplicate.
@@ -37,7 +39,14 @@ func (q *Queue) enqueue(m *message) bool {
 func (q *Queue) claimKey(m *message) bool {
 	u := &m.Unique
 	if q.keys.owners == nil {
-		q.keys = keys{make(map[string]*message), make(map[string]time.Time)}
+		q.keys = keys{make(map[string]*message), make(map[string]time.Time), make(map[string]string)}
+	}
+	if u.Scope == settle.UniqueWhileKept {
+		_, isTaken := q.keys.kept[u.Key]
+		if !isTaken {
+			q.keys.kept[u.Key] = m.ID
+		}
+		return !isTaken
 	}
 	if u.For != 0 {
 		now := time.Now()
@@ -114,6 +123,25 @@ func (q *Queue) releaseKey(m *message) {
 	if len(q.keys.owners) > 0 && q.keys.owners[m.Unique.Key] == m {
 		delete(q.keys.owners, m.Unique.Key)
 	}
+}
+
+// FindUnique returns the Message.ID of the message that has a unique key, or [sqlq.ErrNotFound]. It searches this queue,
+// and then the queue other unless that is empty. It is meant for package job. A queue has no retention, so it never
+// frees a key with UniqueWhileKept.
+func (q *Queue) FindUnique(ctx context.Context, key, other string) (string, error) {
+	q.mu.Lock()
+	id, found := q.keys.kept[key]
+	if owner := q.keys.owners[key]; !found && owner != nil {
+		id, found = owner.ID, true
+	}
+	q.mu.Unlock()
+	switch {
+	case found:
+		return id, nil
+	case other != "":
+		return q.broker.Queue(other).FindUnique(ctx, key, "")
+	}
+	return "", fmt.Errorf("%s: unique key %q: %w", q.Name(), key, sqlq.ErrNotFound)
 }
 
 // GetUniqueHold returns the time until which a key that was published with Unique.For is held, or

@@ -89,6 +89,7 @@ var uniqueSettings = []settle.Unique{
 	{Key: "Tell", Tell: true},
 	{Key: "Scope", Scope: settle.UniqueWhileWaiting},
 	{Key: "Replace", Replace: true},
+	{Key: "Kept", Scope: settle.UniqueWhileKept},
 }
 
 func (c *testCase) checkPublishUnique() {
@@ -134,6 +135,9 @@ func (c *testCase) checkKeysAfterAck(settings []settle.Unique) {
 	c.Helper()
 	var want []string
 	for _, u := range settings {
+		if u.Scope == settle.UniqueWhileKept { // the backend decides how long it keeps the message
+			continue
+		}
 		name := u.Key + ": after the ack"
 		c.publishUnique(name, u)
 		if u.For == 0 {

@@ -118,7 +118,7 @@
 //
 // [RulePublisher] tests Queue.Publisher. A message with a short delay must arrive, and one with a delay
 // of ten minutes must stay in the queue. The rule does not measure the precision of a delay. It also
-// publishes duplicates with a plain key, and with Unique.For, Tell, Scope and Replace.
+// publishes duplicates with a plain key, and with Unique.For, Tell, each Scope and Replace.
 //
 // # Use with the app
 //

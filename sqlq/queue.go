@@ -48,7 +48,7 @@ type Queue interface {
 	// StateElsewhere.
 	Get(ctx context.Context, id string) (Info, error)
 	// GetUnique returns the message that currently holds the unique key ([settle.Unique]), or
-	// [ErrNotFound]. It does not find keys published with Unique.For.
+	// [ErrNotFound]. It does not find keys published with Unique.For or UniqueWhileKept.
 	GetUnique(ctx context.Context, key string) (Info, error)
 	// List returns a page of messages in row id order, and the value of ListQuery.After for the
 	// next page. next is empty after the last page. One call scans at most 10,000 rows of the

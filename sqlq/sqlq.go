@@ -160,7 +160,8 @@
 //   - Superseding a running job needs the RetryAfter column, a text Unique column of at least 50
 //     characters, and the built-in claim. Otherwise the old job continues as with UniqueWhileWaiting.
 //   - Unique.For needs the Group and RetryAfter columns, and a table that does not reroute rows.
-//     Without For, a unique key cannot be combined with Expires under a [RowLock].
+//     UniqueWhileKept also needs Attempt and Headers, and the SELECT and UPDATE privileges.
+//     With neither, a unique key cannot be combined with Expires under a [RowLock].
 //   - A custom claim that returns more than :limit rows is rolled back. On SQLite, write LIMIT +:limit,
 //     which avoids preparing the statement again. After an outage longer than the lease, a custom claim
 //     may return a row that the same process is still handling.

@@ -53,6 +53,8 @@ func checkJob(m *settle.Message, queue string) error {
 		return fmt.Errorf("the option Priority (%d) is not supported; remove it, and give urgent jobs a separate queue with its own workers", m.Priority)
 	case m.Unique.Key == "":
 		return nil
+	case m.Unique.Scope == settle.UniqueWhileKept:
+		return errors.New("the option UniqueWhileKept is not supported; keep this job type in a queue table")
 	case m.Unique.Replace || m.Unique.Scope == settle.UniqueWhileWaiting:
 		return errors.New("the options Debounce and UniqueWhileWaiting are not supported; keep this job type in a queue table")
 	}

@@ -20,13 +20,15 @@ func CheckUniqueScope(m *settle.Message) error {
 		setting = "Unique.Replace"
 	}
 	switch {
-	case u.Scope > settle.UniqueWhileWaiting:
-		return fmt.Errorf("Unique.Scope %d is invalid; use UniqueUntilDone or UniqueWhileWaiting", u.Scope)
+	case u.Scope > settle.UniqueWhileKept:
+		return fmt.Errorf("Unique.Scope %d is invalid; use UniqueUntilDone, UniqueWhileWaiting or UniqueWhileKept", u.Scope)
 	case u.MaxWait != 0 && !u.Replace:
 		return errors.New("Unique.MaxWait is set without Unique.Replace; set Replace, or remove MaxWait")
 	case u.MaxWait != 0 && u.MaxWait < max(m.Delay, 0):
 		return fmt.Errorf("Unique.MaxWait %v is less than the delay of %v; raise MaxWait, or use zero for no limit", u.MaxWait, max(m.Delay, 0))
-	case !HoldsKeyWhileWaiting(u):
+	case u.Replace && u.Scope == settle.UniqueWhileKept:
+		return errors.New("Unique.Replace is set with UniqueWhileKept, but a replaced message holds its key only while it waits; remove one")
+	case !u.Replace && u.Scope == settle.UniqueUntilDone:
 		return nil
 	case u.Key == "":
 		return fmt.Errorf("%s is set without Unique.Key; set the key", setting)

@@ -60,51 +60,65 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 		tx = batch.Execer
 	}
 	return q.publish(ctx, tx, msgs, want, func(ctx context.Context, in *inserts, rows []outgoing) error {
-		for i := 0; batch != nil && i < len(rows); i++ {
-			rows[i].Batch = batch.ID
+		if err := q.insertIn(ctx, tx, batch, in, rows); err != nil {
+			return fmt.Errorf("%s: publishing: %w", q.name, err)
 		}
-		tx := database.ForRows(tx, len(rows))
-		impatient := database.IsImpatient(tx)
-		if impatient && q.failUncommitted(ctx, tx, in, rows) {
-			return nil
-		}
-		for i := range rows {
-			rows[i].probes = impatient && rows[i].Unique != nil
-		}
-		plan, err := q.planKeys(ctx, tx, !impatient, in, rows)
-		rows, duplicates := arrange(plan, rows)
-		if err == nil && !impatient {
-			err = in.peek(ctx, tx, rows)
-		}
-		if err != nil {
-			if !database.Blocked(q.db, err) {
-				q.forget()
-			}
-			return fmt.Errorf("%s: publishing: %w", q.name, database.TxAborted(err))
-		}
-		var besides []Step
-		q.eachQueue(rows, func(l schema.QueueKey, after time.Duration) {
-			besides = append(besides, database.WakeOnCommit(ctx, q.db, l, after)...)
-		})
-		for todo := rows; len(todo) > 0; {
-			there, err := q.insertWithin(ctx, tx, in, todo, besides)
-			if err != nil {
-				return fmt.Errorf("%s: publishing: %w", q.name, err)
-			}
-			for i := 0; batch != nil && i < len(there); i++ {
-				if o := &there[i]; o.found == schema.OnceDone || o.written > 0 {
-					batch.Added[o.Group]++
-				}
-			}
-			todo = q.reportResults(ctx, tx, in, there)
-			if err := q.freeExpiredKeys(ctx, tx, in.layout, todo); err != nil {
-				return database.TxAborted(err)
-			}
-		}
-		q.reportResults(ctx, tx, in, duplicates)
-		plan.Finish(func() bool { return allStored(rows) })
 		return nil
 	})
+}
+
+// insertIn inserts rows in a transaction that it does not end. They join the batch, if that is not nil.
+func (q *Queue) insertIn(ctx context.Context, tx Execer, batch *schema.BatchTx, in *inserts, rows []outgoing) error {
+	for i := 0; batch != nil && i < len(rows); i++ {
+		rows[i].Batch = batch.ID
+	}
+	tx = database.ForRows(tx, len(rows))
+	impatient := database.IsImpatient(tx)
+	if impatient && q.failUncommitted(ctx, tx, in, rows) {
+		return nil
+	}
+	for i := range rows {
+		rows[i].probes = impatient && rows[i].Unique != nil
+	}
+	plan, err := q.planKeys(ctx, tx, !impatient, in, rows)
+	rows, duplicates := arrange(plan, rows)
+	if err == nil && !impatient {
+		err = in.peek(ctx, tx, rows)
+	}
+	if err == nil {
+		err = q.expireStaleHolds(ctx, tx, rows)
+	}
+	if err != nil {
+		if !database.Blocked(q.db, err) {
+			q.forget()
+		}
+		return database.TxAborted(err)
+	}
+	var besides []Step
+	q.eachQueue(rows, func(l schema.QueueKey, after time.Duration) {
+		besides = append(besides, database.WakeOnCommit(ctx, q.db, l, after)...)
+	})
+	for todo := rows; len(todo) > 0; {
+		there, err := q.insertWithin(ctx, tx, in, todo, besides)
+		if err != nil {
+			return err
+		}
+		if err := q.finishKept(ctx, tx, in, there); err != nil {
+			return database.TxAborted(err)
+		}
+		for i := 0; batch != nil && i < len(there); i++ {
+			if o := &there[i]; o.found == schema.OnceDone || o.written > 0 {
+				batch.Added[o.Group]++
+			}
+		}
+		todo = q.reportResults(ctx, tx, in, there)
+		if err := q.freeExpiredKeys(ctx, tx, in.layout, todo); err != nil {
+			return database.TxAborted(err)
+		}
+	}
+	q.reportResults(ctx, tx, in, duplicates)
+	plan.Finish(func() bool { return allStored(rows) })
+	return nil
 }
 
 // publish validates messages and sends the valid ones. An error from send applies to all messages
@@ -185,10 +199,10 @@ func (q *Queue) rejected(err error) bool {
 }
 
 func (q *Queue) send(ctx context.Context, db Execer, in *inserts, rows []outgoing, send sendFunc) error {
-	if len(rows) == 0 {
+	if rows = q.withoutDeadTables(rows); len(rows) == 0 {
 		return nil
 	}
-	if rows[0].receipt != nil {
+	if rows[0].receipt != nil || slices.ContainsFunc(rows, isKept) {
 		if _, err := in.returning(); err != nil {
 			return err
 		}

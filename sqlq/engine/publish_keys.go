@@ -15,7 +15,7 @@ import (
 // newKeyRow returns the planner's view of a message with a unique key.
 func newKeyRow(o *outgoing) *insert.Row {
 	u := o.Unique
-	r := &insert.Row{Group: cmp.Or(u.Group, o.Group), Key: u.Key, HoldID: u.ID, NoLookup: o.named}
+	r := &insert.Row{Group: cmp.Or(u.Group, o.Group), Key: u.Key, HoldID: u.ID, NoLookup: o.named || u.Kept, Reserves: u.Kept}
 	switch {
 	case u.HoldFor > 0:
 		r.Kind = insert.Timed
@@ -30,9 +30,9 @@ func newKeyRow(o *outgoing) *insert.Row {
 func hasKey(o outgoing) bool { return o.key != nil }
 
 // planKeys plans rows with the holders that it finds on ex. inTx reports that ex is the application's transaction.
-// A single message needs no plan, and nor do messages without a key.
+// A single message needs no plan unless it is kept, and nor do messages without a key.
 func (q *Queue) planKeys(ctx context.Context, ex Execer, inTx bool, in *inserts, rows []outgoing) (*database.KeyPlan, error) {
-	if len(rows) == 1 || !slices.ContainsFunc(rows, hasKey) {
+	if len(rows) == 1 && !isKept(rows[0]) || !slices.ContainsFunc(rows, hasKey) {
 		return nil, nil
 	}
 	var keys []*insert.Row
@@ -92,6 +92,9 @@ func forgetHolders(rows []outgoing) (changed bool) {
 
 // commit is the [sendFunc] that has a transaction of its own.
 func (q *Queue) commit(ctx context.Context, in *inserts, rows []outgoing) error {
+	if slices.ContainsFunc(rows, isKept) {
+		return q.commitKept(ctx, in, rows)
+	}
 	plan, _ := q.planKeys(ctx, database.Primary(q.db), false, in, rows) // Finish logs the error
 	err := q.commitRows(ctx, in, plan, q.withoutDuplicates(ctx, in, plan, rows))
 	plan.Finish(func() bool { return err == nil && allStored(rows) })

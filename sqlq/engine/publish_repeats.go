@@ -49,7 +49,7 @@ func (q *Queue) finishRepeats(ctx context.Context, ex Execer, in *inserts, repea
 		switch o := *r.skipped; {
 		case r.decisive.stored():
 			o.found = schema.OnceThere
-			if receipt := r.decisive.receipt; receipt != nil && o.Unique.HoldFor == 0 {
+			if receipt := r.decisive.receipt; receipt != nil && (o.Unique.HoldFor == 0 || o.Unique.Kept) {
 				o.rowID = receipt.ID
 			}
 			q.reportResults(ctx, ex, in, []outgoing{o})

@@ -59,6 +59,10 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 		}
 		if receipts != nil {
 			o.receipt = &receipts[i]
+		} else if isKept(o) { // its hold needs its id
+			o.receipt = new(sqlq.Receipt)
+		}
+		if o.receipt != nil {
 			identifyRow(in.layout, &o.Values)
 		}
 		rows = append(rows, o)
@@ -146,7 +150,9 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	switch {
 	case !in.ownsHolds || v.Unique == nil:
 	case v.Unique.HoldFor > 0:
-		l.OwnHold(&v, kept)
+		if !l.OwnHold(&v, kept) && v.Unique.Kept {
+			return v, errNoLink
+		}
 	case l.Has(schema.RoleSteps) && !backend.HoldsKeyWhileWaiting(&m.Unique): // only a table with steps resumes jobs
 		l.RememberKey(&v, kept)
 	}

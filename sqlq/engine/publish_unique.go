@@ -61,14 +61,17 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 	if err := schema.CheckUnique(m); err != nil {
 		return err
 	}
+	kept := u.Scope == settle.UniqueWhileKept
 	switch {
 	case u.Key == "":
 		return nil
 	case in.once == nil:
 		return fmt.Errorf("Unique.Key is set, but %w", in.keyless)
+	case kept && !in.keeps():
+		return errCannotKeep
 	case u.For > 0 && in.once.timed[0] == nil:
 		return errors.New("Unique.For is set, but the table lacks the Group or RetryAfter column needed to hold the key")
-	case u.For == 0 && m.Expires > 0 && l.LosesKey() == "":
+	case u.For == 0 && !kept && m.Expires > 0 && l.LosesKey() == "":
 		return errors.New("Unique.Key and Message.Expires are both set, but the table does not show whether an expired message is still running; set Table.Form to Lease")
 	}
 	v.Unique = &schema.UniqueKey{Key: u.Key}
@@ -78,14 +81,17 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 	if backend.HoldsKeyWhileWaiting(u) {
 		return in.scope(v, u)
 	}
-	if u.For == 0 {
+	v.Unique.HoldFor = schema.Micros(u.For)
+	if kept {
+		v.Unique = &schema.UniqueKey{Key: schema.KeptKey(u.Key), HoldFor: schema.Micros(schema.KeptFor), Kept: true}
+	}
+	if v.Unique.HoldFor == 0 {
 		return nil
 	}
-	v.Unique.HoldFor = schema.Micros(u.For)
 	v.Unique.Group = schema.HoldGroup(v.Group)
 	v.Unique.ID = schema.NewID()
 	if err := l.Misfit(schema.RoleGroup, v.Unique.Group); err != nil {
-		return fmt.Errorf("cannot store the group %q that Unique.For needs: %w", v.Unique.Group, err)
+		return fmt.Errorf("cannot store the group %q that Unique.For or UniqueWhileKept needs: %w", v.Unique.Group, err)
 	}
 	return nil
 }

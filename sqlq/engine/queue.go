@@ -216,7 +216,7 @@ func (q *Queue) consumable() *consume.Queue {
 		table = database.PinTable(q.db, q.table.Table)
 		requests.Queue = admin.NewQueue(q.db, table, q.name, q.key, q.invalid, nil)
 	}
-	return &consume.Queue{DB: q.db, Table: table, Name: q.name, Key: q.key, Related: q.related, Requests: requests}
+	return &consume.Queue{DB: q.db, Table: table, Name: q.name, Key: q.key, Related: q.related, Requests: requests, SweepHolds: requests.Queue.SweepHolds}
 }
 
 var _ settle.ServerSource = (*Queue)(nil)

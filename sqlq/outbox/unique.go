@@ -122,6 +122,9 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 	if backend.HoldsKeyWhileWaiting(u) { // even a send that failed may have arrived
 		return nil, errors.New("Unique.Scope or Unique.Replace is set, but an outbox cannot see whether a consumer has started a message; publish to a queue table, or remove the setting")
 	}
+	if u.Scope == settle.UniqueWhileKept {
+		return nil, errors.New("Unique.Scope is UniqueWhileKept, but an outbox cannot see how long a job is kept; publish to a queue table, or use Unique.For")
+	}
 	if t.keyed == nil {
 		b.invalidate() // the index may be added before the next call
 		return nil, fmt.Errorf("Unique.Key is set, but %w", t.errNoKeys)

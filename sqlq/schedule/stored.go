@@ -171,8 +171,8 @@ func (s *Stored) defineJob(def *storedDefinition, to Target) error {
 	if s.Queue == "" {
 		def.queue, def.queueOrigin = cmp.Or(m.To, defaultQueue(to)), queueImplied
 	}
-	if _, onTable := to.(tableTarget); to != nil && !onTable && m.Unique.Scope == settle.UniqueWhileWaiting {
-		return errors.New("an outbox does not support UniqueWhileWaiting; use Unique")
+	if _, onTable := to.(tableTarget); to != nil && !onTable && m.Unique.Scope != settle.UniqueUntilDone {
+		return errors.New("an outbox does not support UniqueWhileWaiting or UniqueWhileKept; use Unique")
 	}
 	return nil
 }

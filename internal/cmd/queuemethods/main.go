@@ -32,7 +32,7 @@ const (
 // omitted lists the methods that only the runtime and settle's other packages call. They are promoted
 // but not documented.
 var omitted = []string{
-	"Check", "Database", "DeleteTableJobs", "EnqueueIn", "MayBeDeadIn", "Open", "Place", "PublishIn", "PublisherIn", "ReadsBeside", "Server", "StatesIn", "StatesOf", "StepRows", "TableJobs", "Unfinished", "WakeOnCommit",
+	"Check", "Database", "DeleteTableJobs", "EnqueueIn", "FindUnique", "MayBeDeadIn", "Open", "Place", "PublishIn", "PublisherIn", "ReadsBeside", "Server", "StatesIn", "StatesOf", "StepRows", "TableJobs", "Unfinished", "WakeOnCommit",
 }
 
 // summaries replaces first sentences that say too little about a SQL queue.

@@ -20,15 +20,15 @@ func (e *erasure) freeKeys(ctx context.Context, tx driver.Execer, rows erasedRow
 	keys := make(map[string][]string) // by group
 	for _, id := range ids {
 		row := rows.find(id)
-		if link := schema.HeaderValue(row.Headers, schema.HoldHeader); len(link) > 0 && !e.isDone(row) {
-			links = append(links, string(link))
+		if link := string(schema.HeaderValue(row.Headers, schema.HoldHeader)); schema.IsKeptLink(link) || link != "" && !e.isDone(row) {
+			links = append(links, link)
 		}
 		if row.unique.Valid && !e.dead {
 			keys[row.group.String] = append(keys[row.group.String], row.unique.String)
 		}
 	}
 	if err := e.home.DeleteOwnedHolds(ctx, tx, links); err != nil {
-		return fmt.Errorf("freeing the keys of Unique.For: %w", err)
+		return fmt.Errorf("freeing held unique keys: %w", err)
 	}
 	for _, group := range slices.Sorted(maps.Keys(keys)) {
 		if err := e.home.ReturnKeys(ctx, tx, group, keys[group]...); err != nil {

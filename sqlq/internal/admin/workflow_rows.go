@@ -18,14 +18,23 @@ import (
 
 // jobsOn is like [Queue.jobs], but reads the table's columns on ex. It fails unless the table can hold a waiting job.
 func (q *Queue) jobsOn(ctx context.Context, ex driver.Execer) (*jobs, error) {
-	m, err := q.messages(ctx, ex, "")
+	j, err := q.anyJobsOn(ctx, ex)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range []schema.Role{schema.RoleGroup, schema.RoleKey, schema.RoleSnoozes, schema.RoleFinalState, schema.RoleSteps} {
-		if !m.l.Has(r) {
+		if !j.l.Has(r) {
 			return nil, fmt.Errorf("%s: the table has no %s column; describe it with sqlq.Jobs, and call Migrate: %w", q.name, r, errors.ErrUnsupported)
 		}
+	}
+	return j, nil
+}
+
+// anyJobsOn is like jobsOn for a table with any columns.
+func (q *Queue) anyJobsOn(ctx context.Context, ex driver.Execer) (*jobs, error) {
+	m, err := q.messages(ctx, ex, "")
+	if err != nil {
+		return nil, err
 	}
 	return &jobs{messages: m, l: m.l}, nil
 }

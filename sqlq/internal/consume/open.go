@@ -25,6 +25,8 @@ type Queue struct {
 	Key      schema.QueueKey  // identifies the queue in wake-ups and locks
 	Related  []*schema.Layout // other tables whose statistics the consumer keeps fresh
 	Requests cancelRequests
+	// SweepHolds deletes the holds that deleted messages with UniqueWhileKept have left.
+	SweepHolds func(context.Context) error
 
 	rowKey schema.QueueKey // Key with the schema that Open found; tenants' tables have the same row ids
 }

@@ -129,8 +129,10 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 		r.ContentEncoding = schema.TakeHeader(h, settle.HeaderContentEncoding)
 		r.ReplyTo = schema.TakeHeader(h, settle.HeaderReplyTo)
 		r.deadMember = r.batch != "" && h[schema.OriginHeader] != nil
+		if link := schema.TakeHeader(h, schema.HoldHeader); schema.IsKeptLink(link) && h[schema.OriginHeader] == nil {
+			s.claimedKept(r)
+		}
 		delete(h, schema.OriginHeader)
-		delete(h, schema.HoldHeader)
 		delete(h, schema.UniqueHeader)
 		if len(h) > 0 {
 			r.Headers = h

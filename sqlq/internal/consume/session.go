@@ -57,6 +57,7 @@ type core struct {
 
 	expiryFailures *symptom.Reporter // of deleting expired key holds
 	expirySize     purgepass.Sizer
+	sweepsHolds    atomic.Bool // see [core.claimedKept]
 
 	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
 	omitsExpiry      bool  // a custom claim may not return the ExpiresAt column

@@ -143,10 +143,9 @@ func (st *stepStore) keepIfCancelled(ctx context.Context, w *steplog.Write) (kep
 // Origin implements [workflow.Row].
 func (r *row) Origin() workflow.Origin {
 	s := r.sess
-	_, isTable := schema.DeadTarget(&s.queue.Table, s.reg.DeadLetter)
 	return workflow.Origin{
 		DB: s.queue.DB, Table: s.queue.Table.Table, ID: schema.IDText(r.id), Created: r.Published,
-		HasDeadTable: isTable && s.reg.DeadLetter != "", Values: s.background,
+		HasDeadTable: s.hasDeadTable(), Values: s.background,
 	}
 }
 

@@ -25,6 +25,15 @@ type Shared struct {
 	counts    countcache.Cache
 }
 
+// KnownShared returns the shared state of db if that takes no query. It is for callers whose transaction may hold the
+// last connection.
+func KnownShared(db *Database) (_ *Shared, isKnown bool) {
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	shared, err := db.Shared(ended)
+	return shared, err == nil
+}
+
 // Consumers receives the wake-ups for this process's consumers of a database.
 type Consumers interface {
 	// WakeIf and Missed receive the calls of [Shared.WakeIf] and [Shared.Missed].

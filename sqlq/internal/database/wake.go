@@ -121,11 +121,8 @@ func WakeOnCommit(ctx context.Context, db *Database, l schema.QueueKey, after ti
 		c.note(l, after)
 		return nil
 	}
-	// Do not query the database: the caller's transaction may hold the last connection.
-	known, cancel := context.WithCancel(context.Background())
-	cancel()
-	shared, err := db.Shared(known)
-	if err != nil {
+	shared, isKnown := KnownShared(db)
+	if !isKnown {
 		return nil
 	}
 	if c, ok := shared.attached(); ok && after < db.Poll {

@@ -65,7 +65,8 @@ func New(table Table, opts Options, rows []*Row) (*Plan, error) {
 	}
 	// The messages are inserted in the call's order. If each took its hold only then, two transactions with
 	// the same keys in different orders would deadlock.
-	if opts.InTx && opts.Rules.Reserves && len(holds) > 1 {
+	reserves := len(holds) > 1 || len(holds) == 1 && holds[0].Reserves && opts.Rules.KeyIndex != ""
+	if opts.InTx && opts.Rules.Reserves && reserves {
 		slices.SortFunc(holds, Compare)
 		var err error
 		if p.reserved, err = table.Reserve(holds); err != nil {

@@ -25,7 +25,7 @@ const (
 	Plain     Kind = iota // until the message is done
 	Waiting               // while the message waits
 	Replacing             // like Waiting, and a duplicate replaces the waiting message
-	Timed                 // for Unique.For; a separate row, the hold, has the key
+	Timed                 // for Unique.For and UniqueWhileKept; a separate row, the hold, has the key
 )
 
 // Way is how a row reaches the table.
@@ -60,12 +60,13 @@ func (s Shape) Form(rules schema.SetRules, l *schema.Layout, withID, probes bool
 	return schema.SetForm{Keyed: true, Strict: s.Way == Free && !skips, Probe: probes, Guard: rules.Guard, KeyIndex: rules.KeyIndex}
 }
 
-// Row is a message with a unique key. The caller sets StoredKey, Kind and the next three fields.
+// Row is a message with a unique key. The caller sets StoredKey, Kind and the next four fields.
 type Row struct {
 	schema.StoredKey // of a Timed key, that of its hold
 	Shape
 	HoldID   any  // the id for a new hold, or nil if the database generates it
 	NoLookup bool // the row's holder is not looked up
+	Reserves bool // on InnoDB, even a single hold is reserved, so that concurrent publishers cannot deadlock over it
 	Ordered  bool // a later message has the same Message.Key, and must not overtake this one
 
 	Holder   any  // the holder's id, for Duplicate, Lock and Renew

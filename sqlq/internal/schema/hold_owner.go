@@ -43,16 +43,17 @@ func OwnedHoldRow(l *Layout) *Insertion {
 func (i *Insertion) OwnerValue() string { return i.Values[slices.Index(i.Columns, i.Owner)] }
 
 // OwnHold sets the headers in v that link the message m to its hold. If the column is too short for
-// the link, it keeps the message's headers, and gives the hold none.
-func (l *Layout) OwnHold(v *Values, m settle.Message) {
+// the link, it keeps the message's headers, gives the hold none, and returns false.
+func (l *Layout) OwnHold(v *Values, m settle.Message) bool {
 	token := NewID()
 	linked, fits := l.headersWith(m, HoldHeader, token+" "+url.PathEscape(v.Unique.Group)+" "+v.Unique.Key)
 	if !fits {
 		v.Unique.Headers = "{}"
-		return
+		return false
 	}
 	v.Headers = linked
 	v.Unique.Headers = fmt.Sprintf("{%q:%q}", HoldHeader, token)
+	return true
 }
 
 // DeleteOwnedHolds deletes the holds that still belong to some messages. links are the values of their

@@ -120,6 +120,7 @@ type UniqueKey struct {
 	Headers any   // of that row; see [OwnedHoldRow]
 	Absent  int64 // the first result of [KeyGuards].Peek, or 0
 	Waiting bool  // the message holds the key only while it waits
+	Kept    bool  // the hold lasts as long as the message's row; see [KeptKey]
 	Replace bool  // it replaces the waiting message; implies Waiting
 
 	Superseded any // the [PredecessorKey] for an in-flight row that loses the key, or nil

@@ -46,7 +46,7 @@ func (l *Layout) AdoptPlainKeys(ctx context.Context, ex driver.Execer, msgs []se
 	var adopted []settle.Message
 	for i := range msgs {
 		m := &msgs[i]
-		if m.Unique.Key == "" {
+		if m.Unique.Key == "" || m.Unique.Scope == settle.UniqueWhileKept {
 			continue
 		}
 		plain, escaped := jobkey.Unescape(m.Type, m.Unique.Key)
