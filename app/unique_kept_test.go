@@ -266,13 +266,17 @@ func TestUniqueWhileKept_ReachesAJobThatIsNewerThanTheTransaction(t *testing.T) 
 				assert.Equal(t, f.hasSnapshot, errors.Is(err, sqlq.ErrNotFound))
 				second, err := startAndSignal(ctx, tx, key)
 				assert.Equal(t, first, second)
+				assert.ErrorIs(t, approval.Send(ctx, tx, first, "another value"), job.ErrSignalConflict)
 				return err
 			}))
 			assert.Zero(t, f.get(first).Attempts)
 		}
 
 		err := f.inTx(func(tx engine.TxPublisher) error {
-			_, err := startAndSignal(ctx, tx, "rolled back")
+			_, err := flow.Find(ctx, tx, "plain")
+			assert.ErrorIs(t, err, sqlq.ErrNotFound)
+			assert.NoError(t, approval.Send(ctx, tx, f.enqueue("plain", nil), "to a job without a key"))
+			_, err = startAndSignal(ctx, tx, "rolled back")
 			return errors.Join(err, errors.New("undo"))
 		})
 		require.EqualError(t, err, "undo")

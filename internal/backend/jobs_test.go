@@ -46,6 +46,14 @@ func TestPublish_ReportsEachMessageAtItsIndex(t *testing.T) {
 	assert.ErrorIs(t, errs[3], errLong)
 }
 
+func TestPublish_RejectsUniqueWhileKept(t *testing.T) {
+	to := new(emails)
+	err := PublishJobs(t.Context(), to, to, nil, []settle.Message{{Unique: settle.Unique{Key: "a", Scope: settle.UniqueWhileKept}}})
+	assert.ErrorContains(t, err, "UniqueWhileKept is not supported; keep this job type in a queue table")
+	assert.True(t, settle.IsPermanent(err))
+	assert.Empty(t, to.published)
+}
+
 func TestPublishScheduled_GivesTheMessageAnID(t *testing.T) {
 	to := new(emails)
 	require.NoError(t, PublishScheduled(Scheduled(t.Context()), to, []settle.Message{{}}))

@@ -25,6 +25,16 @@ type Table interface {
 	Get(ctx context.Context, id string) (sqlq.Info, error)
 }
 
+// getCommitted is like table.Get, but also finds a row that is newer than the snapshot of a transaction on InnoDB.
+func getCommitted(ctx context.Context, table Table, id string) (sqlq.Info, error) {
+	if tx, ok := table.(interface {
+		GetCommitted(ctx context.Context, id string) (sqlq.Info, error)
+	}); ok {
+		return tx.GetCommitted(ctx, id)
+	}
+	return table.Get(ctx, id)
+}
+
 // Sender sends signals to a table.
 type Sender struct {
 	To settle.Publisher
@@ -45,7 +55,7 @@ func (from Sender) Send(ctx context.Context, s Signal) error {
 		return settle.Permanent(fmt.Errorf("%w: a signal is sent through the app's table, not through an outbox or a broker; "+
 			"pass a queue of the app, or the result of its In method", errors.ErrUnsupported))
 	}
-	target, err := table.Get(ctx, s.Job)
+	target, err := getCommitted(ctx, table, s.Job)
 	if errors.Is(err, sqlq.ErrNotFound) {
 		return fmt.Errorf("%w; pass the job's row id, from Enqueue on the table, Find or job.RowID, once the job has committed; "+
 			"the id from an outbox, job.ID and Delivery.ID are not row ids", err)
@@ -97,7 +107,7 @@ func (from Sender) sendOnce(ctx context.Context, table Table, s Signal) error {
 	if err != nil || !receipts[0].Duplicate {
 		return err
 	}
-	holder, err := table.Get(ctx, receipts[0].ID)
+	holder, err := getCommitted(ctx, table, receipts[0].ID)
 	if err != nil && !errors.Is(err, sqlq.ErrNotFound) {
 		return err
 	}
@@ -107,7 +117,7 @@ func (from Sender) sendOnce(ctx context.Context, table Table, s Signal) error {
 	}
 	isReplaced := first.Arguments != "" && s.Arguments != "" && first.Arguments != s.Arguments
 	switch {
-	// The other signal is gone, hidden by the transaction's snapshot, or about to become a dead letter. This one then
+	// The other signal is gone, cannot be read in the transaction, or is about to become a dead letter. This one then
 	// gets a row of its own, and its delivery compares it with whatever the job receives.
 	case err != nil, isReplaced:
 		_, err = table.Enqueue(ctx, s.message())

@@ -35,6 +35,12 @@ func (p TxPublisher) Get(ctx context.Context, id string) (sqlq.Info, error) {
 	return p.q.GetIn(ctx, p.tx, id)
 }
 
+// GetCommitted is like [TxPublisher.Get]. On MySQL and MariaDB, it also finds and locks a message that is newer than the
+// transaction's snapshot. It is meant for package job.
+func (p TxPublisher) GetCommitted(ctx context.Context, id string) (sqlq.Info, error) {
+	return p.q.admin.GetCommittedIn(ctx, p.tx, id)
+}
+
 // List is [Queue.ListIn]. It includes the messages that the transaction has enqueued.
 func (p TxPublisher) List(ctx context.Context, s sqlq.ListQuery) (page []sqlq.Info, next string, err error) {
 	return p.q.ListIn(ctx, p.tx, s)

@@ -65,6 +65,9 @@ func (d dialect) newID(l *schema.Layout) string {
 // reads the other's as a comment.
 const share = " /*!80001 FOR SHARE */ /*M! LOCK IN SHARE MODE */"
 
+// PastSnapshot returns query as a read of the latest committed rows, which takes shared locks.
+func (dialect) PastSnapshot(query string) string { return query + share }
+
 // KeyGuards returns the statements around Once.
 //
 // An INSERT that waits for a key also blocks inserts into the gap before that key, where messages

@@ -28,6 +28,25 @@ func (q *Queue) GetIn(ctx context.Context, tx driver.Execer, id string) (sqlq.In
 	})
 }
 
+// snapshotPasser is a dialect whose locking reads see the rows that a transaction's snapshot lacks.
+type snapshotPasser interface {
+	PastSnapshot(query string) string
+}
+
+// GetCommittedIn is like [Queue.GetIn], but repeats a read that finds nothing past the snapshot, if the database can.
+// That locks the row, or the gap where it would be, so call it only for an id that is expected to exist.
+func (q *Queue) GetCommittedIn(ctx context.Context, tx driver.Execer, id string) (sqlq.Info, error) {
+	info, err := q.GetIn(ctx, tx, id)
+	d, ok := q.db.Dialect.(snapshotPasser)
+	if !ok || !errors.Is(err, sqlq.ErrNotFound) {
+		return info, err
+	}
+	return q.find(ctx, tx, "message "+id, func(m *messages) (*schema.Statement, *schema.Values, error) {
+		key, err := m.key(id)
+		return &schema.Statement{SQL: d.PastSnapshot(m.byID.SQL), Params: m.byID.Params}, &schema.Values{ID: key}, err
+	})
+}
+
 // GetAll returns the messages that exist among the row ids, in their order. Like engine.Queue.Get, it confirms on
 // the primary that one is missing.
 func (q *Queue) GetAll(ctx context.Context, ids []any) ([]sqlq.Info, error) {
