@@ -47,6 +47,7 @@ func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
 	var fleet, slow, ordinary, retries, fair, fairReplicas, fairCost, start, lists, largeLists, bulkLists, open, backup [][]string
+	var workflows []figures.Series
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -103,6 +104,10 @@ func newPage(f *figures.File) *page {
 			open = append(open, openRow(measured.Series[0]))
 			continue
 		}
+		if one.set == workflowsSet {
+			workflows = append(workflows, measured.Series...)
+			continue
+		}
 		if one.set == backupSet {
 			backup = append(backup, backupRows(measured.Series)...)
 			continue
@@ -125,7 +130,8 @@ func newPage(f *figures.File) *page {
 	p.addTable(startSet, startHeader, start)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(peersSet, "Work", "settle", "Limit", "Peer")
-	p.addLines(workflowsSet, "Work", "settle", "Peer")
+	flowHeader, flows := flowTableOf(workflows, []string{settleLibrary, dbosLibrary}, figureFlowRate, figureFlowLog)
+	p.addTable(workflowsSet, flowHeader, flows)
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
@@ -199,11 +205,13 @@ func (p *page) addTable(set string, header []string, rows [][]string) {
 }
 
 // rateText formats a median, with half of the range as a percentage.
-func rateText(s figures.Spread) string {
+func rateText(s figures.Spread) string { return thousands(s.Median) + halfRangeText(s) }
+
+func halfRangeText(s figures.Spread) string {
 	if s.High == s.Low {
-		return thousands(s.Median)
+		return ""
 	}
-	return fmt.Sprintf("%s ±%.0f%%", thousands(s.Median), 50*(s.High-s.Low)/s.Median)
+	return fmt.Sprintf(" ±%.0f%%", 50*(s.High-s.Low)/s.Median)
 }
 
 func ratioText(ratio float64) string {

@@ -137,3 +137,20 @@ func TestPage_ShowsTheOpenTransaction(t *testing.T) {
 		t.Errorf("the chart has %d points, want %d", got, len(rates))
 	}
 }
+
+func TestPage_ComparesWorkflows(t *testing.T) {
+	dir := t.TempDir()
+	var s sheet
+	s.keep("one", settleLibrary+figureFlowRate, 0.45, 0.5, 0.55)
+	s.keep("one", settleLibrary+figureFlowLog, 1500)
+	s.keep("one", dbosLibrary+figureFlowRate, 0.25)
+	s.keep("one", dbosLibrary+figureFlowLog, 12.34)
+	s.keep("many", settleLibrary+figureFlowRate, 1200)
+	s.keep("many", dbosLibrary+figureFlowRate, 0)
+	storePart(t, dir, "workflows-1500-steps-of-300-b", "", figures.Part{Series: s.series})
+
+	want := "| one | **2.00×** | 0.5 ±10% | 0.25 | 1,500 | 12.3 |\n| many |  | 1,200 | failed |  |  |"
+	if page := readFile(t, dir, "RESULTS.md"); !strings.Contains(page, want) {
+		t.Errorf("the page lacks %q:\n%s", want, page)
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle/internal/testkit/figures"
 )
@@ -18,7 +19,7 @@ var parts = slices.Concat(
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(), bulkListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
-	storedParts(), searchParts(), []part{idleFlowsPart, featuresPart},
+	storedParts(), searchParts(), settleFlowParts(), []part{featuresPart},
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
@@ -139,7 +140,7 @@ func (p part) run(ctx context.Context, progress io.Writer, c config) (section st
 			continue
 		}
 		fmt.Fprintf(w, "### %s: %s\n\n", p.name, e.name)
-		s := &sheet{Writer: w, measurement: e.name, alone: c.alone, match: c.match}
+		s := &sheet{Writer: w, measurement: e.name, alone: c.alone, match: c.match, rounds: c.rounds, round: c.duration / time.Duration(c.scale)}
 		if err := e.measure(ctx, s, c.scale); err != nil {
 			return "", measured, fmt.Errorf("%s: %w", e.name, err)
 		}

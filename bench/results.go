@@ -102,8 +102,10 @@ func writeSection(path, name, section string) error {
 type sheet struct {
 	io.Writer
 	measurement string
-	alone       string // the value of -alone
-	match       string // the value of -match
+	alone       string        // the value of -alone
+	match       string        // the value of -match
+	rounds      int           // the value of -rounds
+	round       time.Duration // the value of -duration, divided by that of -scale
 	series      []figures.Series
 }
 

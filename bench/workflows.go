@@ -4,160 +4,216 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"os"
-	"strconv"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 )
 
-// This file compares the workflows of settle and DBOS for Go on PostgreSQL.
+// This file defines the shapes of workflows, and what their callers do.
+
+// flowShapes lists what is measured. Each shape runs with one caller, and with the given number.
+var flowShapes = []flowShape{
+	{flow{Steps: 5, Bytes: 190}, 32},
+	{flow{Steps: 40, Bytes: 20_000}, 8},
+	{flow{Steps: 100, Bytes: 20_000}, 8},
+	{flow{Steps: 1500, Bytes: 300}, 8},
+	{flow{Calls: 20}, 8},
+	{flow{Children: 3}, 32},
+	{flow{Children: 2000}, 4},
+	{flow{Signals: 20}, 8},
+	{flow{Messages: 100}, 8},
+}
 
 const (
-	flowWorkers = 64 // workflows or children that run concurrently
-	flowCallers = 16 // goroutines that start workflows or send signals, one per call
-	flowConns   = 20 // the default of DBOS
-	flowWarmUps = 64 // empty workflows before each run, which open the connections
+	flowWorkers = 64 // of settle's queue
 	flowWait    = 24 * time.Hour
+	childBytes  = 190 // of a child's result
 )
 
-// stepResult takes 190 bytes as JSON.
-var stepResult = strings.Repeat("x", 188)
+type flowShape struct {
+	flow
+	callers int
+}
 
-// flow describes a workflow, which runs its steps, then its children, and then awaits a signal.
+// flow describes a workflow, which does its parts in this order.
 type flow struct {
-	Steps, Children int
-	Awaits          bool
+	Steps    int `json:",omitzero"`
+	Bytes    int `json:",omitzero"` // of each step's result
+	Calls    int `json:",omitzero"` // children that run in turn
+	Children int `json:",omitzero"` // children that run concurrently
+	Signals  int `json:",omitzero"` // the caller sends each one when the workflow has received the previous one
+	Messages int `json:",omitzero"` // the caller sends them to a mailbox in turn, without waiting for the workflow
+
+	Run int64 `json:",omitzero"` // the key in flowReceipts
+}
+
+// resized returns f with each count replaced.
+func (f flow) resized(to func(count int) int) flow {
+	for _, count := range []*int{&f.Steps, &f.Calls, &f.Children, &f.Signals, &f.Messages} {
+		if *count > 0 {
+			*count = max(1, to(*count))
+		}
+	}
+	return f
+}
+
+func (f flow) title() string {
+	size := fmt.Sprint(f.Bytes, " B")
+	if f.Bytes%1000 == 0 {
+		size = fmt.Sprint(f.Bytes/1000, " kB")
+	}
+	var titles []string
+	add := func(count int, format string) {
+		if count > 0 {
+			titles = append(titles, fmt.Sprintf(format, thousands(float64(count))))
+		}
+	}
+	add(f.Steps, "%s steps of "+size)
+	add(f.Calls, "%s calls")
+	add(f.Children, "map of %s")
+	add(f.Signals, "%s signals")
+	add(f.Messages, "mailbox of %s")
+	return strings.Join(titles, " and ")
+}
+
+func workflowParts() (all []part) {
+	for _, shape := range flowShapes {
+		name := strings.NewReplacer(" ", "-", ",", "").Replace(strings.ToLower(shape.title()))
+		rows := flowRows{postgresFlows, []string{settleLibrary, dbosLibrary}, withOneCaller(shape)}
+		all = append(all, rows.part(workflowsSet+"-"+name, workflowsSet))
+	}
+	return all
+}
+
+// settleFlowParts returns the parts that time settle alone.
+func settleFlowParts() []part {
+	var large []flowShape
+	for _, shape := range flowShapes {
+		large = append(large, flowShape{shape.resized(func(count int) int { return 10 * count }), 1})
+	}
+	alone := []string{settleLibrary}
+	return []part{
+		flowRows{mysqlFlows, alone, withOneCaller(flowShapes...)}.part("mysql-workflows", ""),
+		flowRows{sqliteFlows, alone, withOneCaller(flowShapes...)}.part("sqlite-workflows", ""),
+		flowRows{postgresFlows, alone, large}.part("large-workflows", ""),
+		{name: "idle-workflows", about: aboutPostgres, extras: []extra{{"latency", flowLatency}, {"cost of waiting", flowIdleCost}}},
+	}
+}
+
+// withOneCaller returns each shape with one caller, and as it is.
+func withOneCaller(shapes ...flowShape) (all []flowShape) {
+	for _, shape := range shapes {
+		all = append(all, flowShape{shape.flow, 1}, shape)
+	}
+	return slices.Compact(all)
 }
 
 // flowEngine is a library that is running on empty tables.
 type flowEngine struct {
-	start  func(ctx context.Context, f flow) (id string, err error)
-	signal func(ctx context.Context, id string) error
-	// waiting counts the workflows that await their signal, and succeeded includes children.
-	waiting, succeeded counter
-	end                func()
+	// start returns the new workflow's id, and a function that waits for its success.
+	start  func(ctx context.Context, f flow) (id string, succeeded func() error, err error)
+	signal func(ctx context.Context, id string, round int) error
+	send   func(ctx context.Context, id string, message int) error
+	end    func()
 }
 
-// flowOpener starts a library, whose workflows call finished just before they return successfully.
-type flowOpener func(ctx context.Context, finished func()) (flowEngine, error)
-
-func workflowParts() []part {
-	row := func(name string, c comparison) part {
-		return part{name: workflowsSet + "-" + name, set: workflowsSet, about: aboutPostgres, comparisons: func() []comparison { return []comparison{c} }}
-	}
-	steps := func(steps, workflows int) part {
-		return row(strconv.Itoa(steps), flowComparison(thousands(float64(steps))+" steps", flow{Steps: steps}, steps*workflows,
-			"Workflows run their steps in turn, and each step stores 190 bytes. The time includes starting them. A message is one step."))
-	}
-	return []part{
-		steps(5, 800), steps(300, 16), steps(3000, 1),
-		row("children", flowComparison("100 children", flow{Children: 100}, 1000,
-			"Each workflow starts 100 children and reads their results of 190 bytes. The time includes starting the parents. A message is one child.")),
-		row("signals", flowComparison("signals", flow{Awaits: true}, 1000,
-			"Workflows are already waiting, and each ends after its signal. The time includes sending. A message is one signal.")),
-	}
-}
-
-var idleFlowsPart = part{name: "idle-workflows", about: aboutPostgres, extras: []extra{{"latency", flowLatency}, {"cost of waiting", flowIdleCost}}}
-
-func flowComparison(name string, f flow, messages int, work string) comparison {
-	const done = "every workflow's success is committed"
-	return comparison{name: name, messages: messages, base: "DBOS", work: work, contestants: []contestant{
-		{
-			name: "settle", done: done, prepare: f.prepare(openSettleFlows),
-			settings: fmt.Sprintf("an app with %d workers, `MaxConns: %d`", flowWorkers, flowConns),
-		},
-		{
-			name: "DBOS", role: rolePeer, done: done, prepare: f.prepare(dbosFlows{queued: true}.open),
-			settings: fmt.Sprintf("a queue with a worker concurrency of %d, and one without a limit for workflows that wait; "+
-				"queues and results are polled every %v; pool of %d", flowWorkers, dbosPoll, flowConns),
-		},
-		{
-			name: "DBOS, no queue", role: rolePeer, done: done, prepare: f.prepare(dbosFlows{}.open),
-			settings: fmt.Sprintf("every workflow starts immediately in its caller's process, without a limit; pool of %d", flowConns),
-		},
-	}}
-}
-
-// prepare returns the set-up of a run in which n counts steps, children or signals.
-func (f flow) prepare(open flowOpener) func(context.Context, int) (run, error) {
-	return func(ctx context.Context, n int) (run, error) {
-		f := flow{Steps: min(f.Steps, n), Children: min(f.Children, n), Awaits: f.Awaits} // -scale can leave less than one workflow
-		ids := make([]string, n/max(f.Steps, f.Children, 1))
-		var finished atomic.Int64
-		allFinished := make(chan struct{})
-		e, err := open(ctx, func() {
-			if finished.Add(1) == int64(flowWarmUps+len(ids)) {
-				close(allFinished)
-			}
-		})
-		if err != nil {
-			return run{}, err
-		}
-		call := func(ctx context.Context, i int) (err error) {
-			ids[i], err = e.start(ctx, f)
-			return err
-		}
-		if err = e.warmUp(ctx); err == nil && f.Awaits {
-			if err = callConcurrently(ctx, len(ids), call); err == nil {
-				err = e.waiting.reaches(ctx, len(ids))
-			}
-			call = func(ctx context.Context, i int) error { return e.signal(ctx, ids[i]) }
-		}
-		if err != nil {
-			e.end()
-			return run{}, err
-		}
-		return run{end: e.end, do: func(ctx context.Context) error {
-			if err := callConcurrently(ctx, len(ids), call); err != nil {
-				return err
-			}
-			select {
-			case <-allFinished:
-				return e.succeeded.reaches(ctx, flowWarmUps+len(ids)*(1+f.Children))
-			case <-ctx.Done():
-				return fmt.Errorf("%d of %d workflows finished: %w", finished.Load()-flowWarmUps, len(ids), ctx.Err())
-			}
-		}}, nil
-	}
-}
-
-func (e flowEngine) warmUp(ctx context.Context) error {
-	err := callConcurrently(ctx, flowWarmUps, func(ctx context.Context, _ int) error {
-		_, err := e.start(ctx, flow{})
-		return err
-	})
+// call runs one workflow to its end.
+func (e flowEngine) call(ctx context.Context, f flow) error {
+	receipts := &signalReceipts{arrived: make(chan struct{}, f.Signals)}
+	f.Run = flowRuns.Add(1)
+	flowReceipts.Store(f.Run, receipts)
+	defer flowReceipts.Delete(f.Run)
+	id, succeeded, err := e.start(ctx, f)
 	if err != nil {
 		return err
 	}
-	return e.succeeded.reaches(ctx, flowWarmUps)
-}
-
-// callConcurrently calls call with the numbers below n, from flowCallers goroutines.
-func callConcurrently(ctx context.Context, n int, call func(ctx context.Context, i int) error) error {
-	var calls errgroup.Group
-	calls.SetLimit(flowCallers)
-	for i := range n {
-		calls.Go(func() error { return call(ctx, i) })
-	}
-	return calls.Wait()
-}
-
-// reaches waits until the count is at least want. The polls take at most a tenth of the time.
-func (count counter) reaches(ctx context.Context, want int) error {
-	for {
-		began := time.Now()
-		if n, err := count(ctx); err != nil || n >= want {
+	for round := range f.Signals {
+		if err := e.signal(ctx, id, round); err != nil {
 			return err
 		}
-		wait(ctx, max(2*time.Millisecond, 9*time.Since(began)))
+		select {
+		case <-receipts.arrived:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for message := range f.Messages {
+		if err := e.send(ctx, id, message); err != nil {
+			return err
+		}
+	}
+	return succeeded()
+}
+
+// callFor makes each caller run one workflow after another until the time is over, and at least one. It returns
+// their number.
+func (e flowEngine) callFor(ctx context.Context, shape flowShape, length time.Duration) (int64, error) {
+	var finished atomic.Int64
+	end := time.Now().Add(length)
+	callers, ctx := errgroup.WithContext(ctx)
+	for range shape.callers {
+		callers.Go(func() error {
+			for more := true; more; more = time.Now().Before(end) {
+				if err := e.call(ctx, shape.flow); err != nil {
+					return err
+				}
+				finished.Add(1)
+			}
+			return nil
+		})
+	}
+	err := callers.Wait()
+	return finished.Load(), err
+}
+
+// signalReceipts reports to a caller which signals its workflow has received.
+type signalReceipts struct {
+	count   atomic.Int64
+	arrived chan struct{}
+}
+
+var (
+	flowRuns     atomic.Int64
+	flowReceipts sync.Map // of *signalReceipts
+)
+
+// received reports a signal to the workflow's caller, unless an earlier run of the workflow has done so.
+func (f flow) received(round int) {
+	found, _ := flowReceipts.Load(f.Run)
+	if r, ok := found.(*signalReceipts); ok && r.count.CompareAndSwap(int64(round), int64(round)+1) {
+		r.arrived <- struct{}{}
 	}
 }
 
-func flowStep(context.Context) (string, error) { return stepResult, nil }
+// checkMessage returns an error unless a mailbox has delivered its messages in order.
+func checkMessage(got, want int) error {
+	if got != want {
+		return fmt.Errorf("received message %d instead of %d", got, want)
+	}
+	return nil
+}
+
+// flowText has random letters, so that neither library gains from the server's compression.
+var flowText = sync.OnceValue(func() string {
+	text := make([]byte, 2<<20)
+	for i := range text {
+		text[i] = 'a' + rand.N[byte](26)
+	}
+	return string(text)
+})
+
+// flowResult returns a text with the given size as JSON, which may be up to 1 MiB.
+func flowResult(bytes int) string {
+	return flowText()[rand.N(1<<20):][:max(0, bytes-len(`""`))]
+}
+
+func (f flow) step(context.Context) (string, error) { return flowResult(f.Bytes), nil }
 
 // flowLogger returns the logger of a library. Its failures would distort a run, so they are not discarded.
 func flowLogger(level slog.Leveler) *slog.Logger {

@@ -6,29 +6,23 @@ import (
 	"log"
 	"log/slog"
 	"os"
+	"strconv"
+	"sync"
 	"time"
 
 	"github.com/dbos-inc/dbos-transact-golang/dbos"
 )
 
+// This file runs workflows on DBOS for Go, which has its defaults. A workflow runs in its caller's process without a
+// queue, and returns its result through a channel. That is DBOS's fastest mode.
+
 const (
-	dbosSchema = "bench_dbos"
-	dbosTopic  = "signal"
-	// dbosPoll replaces the default of a second, which would bound a limited queue and a parent's wait for its children.
-	dbosPoll = 10 * time.Millisecond
+	dbosLibrary = "DBOS"
+	dbosSchema  = "bench_dbos"
+	dbosMailbox = "mailbox" // a topic; each signal has its round as its topic
 )
 
-// dbosFlows runs workflows on DBOS for Go.
-type dbosFlows struct {
-	queued bool
-
-	finished func()
-	// A workflow keeps its place in a queue while it waits, so those that wait use a queue without a limit.
-	limited, unlimited []dbos.WorkflowOption
-}
-
-func (d dbosFlows) open(ctx context.Context, finished func()) (e flowEngine, err error) {
-	d.finished = finished
+func openDBOS(ctx context.Context) (e flowEngine, err error) {
 	raw, err := openPostgres()
 	if err != nil {
 		return e, err
@@ -49,77 +43,85 @@ func (d dbosFlows) open(ctx context.Context, finished func()) (e flowEngine, err
 		return e, errors.Join(err, raw.Close())
 	}
 	e = flowEngine{
-		start: func(_ context.Context, f flow) (string, error) {
-			options := d.limited
-			if f.Awaits || f.Children > 0 {
-				options = d.unlimited
-			}
-			handle, err := dbos.RunWorkflow(root, d.workflow, f, options...)
+		start: func(ctx context.Context, f flow) (string, func() error, error) {
+			handle, err := dbos.RunWorkflow(root, dbosWorkflow, f)
 			if err != nil {
-				return "", err
+				return "", nil, err
 			}
-			return handle.GetWorkflowID(), nil
+			return handle.GetWorkflowID(), func() error {
+				deadline, _ := ctx.Deadline()
+				_, err := handle.GetResult(dbos.WithHandleTimeout(max(time.Until(deadline), time.Millisecond)))
+				return err
+			}, nil
 		},
-		signal:    func(_ context.Context, id string) error { return dbos.Send(root, id, true, dbosTopic) },
-		waiting:   sqlCount(raw, dbosSchema+".operation_outputs"), // Recv stores its deadline
-		succeeded: sqlCount(raw, dbosSchema+".workflow_status WHERE status = 'SUCCESS'"),
-		end: func() {
+		signal: func(_ context.Context, id string, round int) error {
+			return dbos.Send(root, id, true, strconv.Itoa(round))
+		},
+		send: func(_ context.Context, id string, message int) error {
+			return dbos.Send(root, id, message, dbosMailbox)
+		},
+		end: sync.OnceFunc(func() {
 			level.Set(slog.LevelError + 1) // DBOS logs the polls that its shutdown cancels
 			if err := errors.Join(dbos.Shutdown(root, 10*time.Second), drop(), raw.Close()); err != nil {
 				log.Printf("stopping DBOS: %v", err)
 			}
-		},
+		}),
 	}
-	if err := d.launch(root); err != nil {
+	dbos.RegisterWorkflow(root, dbosWorkflow)
+	dbos.RegisterWorkflow(root, dbosChild)
+	if err := dbos.Launch(root); err != nil {
 		e.end()
 		return e, err
 	}
 	return e, nil
 }
 
-func (d *dbosFlows) launch(root dbos.Context) error {
-	dbos.RegisterWorkflow(root, d.workflow)
-	dbos.RegisterWorkflow(root, dbosChild)
-	if d.queued {
-		poll := dbos.WithQueueBasePollingInterval(dbosPoll)
-		limited, err := dbos.RegisterQueue(root, "limited", poll, dbos.WithWorkerConcurrency(flowWorkers))
-		if err != nil {
-			return err
-		}
-		unlimited, err := dbos.RegisterQueue(root, "unlimited", poll)
-		if err != nil {
-			return err
-		}
-		d.limited = []dbos.WorkflowOption{dbos.WithQueue(limited)}
-		d.unlimited = []dbos.WorkflowOption{dbos.WithQueue(unlimited)}
-	}
-	return dbos.Launch(root)
-}
-
-func (d *dbosFlows) workflow(ctx dbos.Context, f flow) (_ bool, err error) {
+func dbosWorkflow(ctx dbos.Context, f flow) (bool, error) {
 	for range f.Steps {
-		if _, err := dbos.RunAsStep(ctx, flowStep); err != nil {
+		if _, err := dbos.RunAsStep(ctx, f.step); err != nil {
 			return false, err
 		}
 	}
-	children := make([]dbos.WorkflowHandle[string], f.Children)
-	for i := range children {
-		if children[i], err = dbos.RunWorkflow(ctx, dbosChild, i, d.limited...); err != nil {
+	for range f.Calls {
+		if err := dbosMap(ctx, 1); err != nil {
 			return false, err
 		}
 	}
-	for _, child := range children {
-		if _, err := child.GetResult(dbos.WithHandlePollingInterval(dbosPoll)); err != nil {
+	if err := dbosMap(ctx, f.Children); err != nil {
+		return false, err
+	}
+	for round := range f.Signals {
+		if _, err := dbos.Recv[bool](ctx, strconv.Itoa(round), flowWait); err != nil {
+			return false, err
+		}
+		f.received(round)
+	}
+	for want := range f.Messages {
+		got, err := dbos.Recv[int](ctx, dbosMailbox, flowWait)
+		if err == nil {
+			err = checkMessage(got, want)
+		}
+		if err != nil {
 			return false, err
 		}
 	}
-	if f.Awaits {
-		if _, err := dbos.Recv[bool](ctx, dbosTopic, flowWait); err != nil {
-			return false, err
-		}
-	}
-	d.finished()
 	return true, nil
 }
 
-func dbosChild(dbos.Context, int) (string, error) { return stepResult, nil }
+// dbosMap starts n children, and then reads their results.
+func dbosMap(ctx dbos.Context, n int) (err error) {
+	children := make([]dbos.WorkflowHandle[string], n)
+	for i := range children {
+		if children[i], err = dbos.RunWorkflow(ctx, dbosChild, i); err != nil {
+			return err
+		}
+	}
+	for _, child := range children {
+		if _, err := child.GetResult(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func dbosChild(dbos.Context, int) (string, error) { return flowResult(childBytes), nil }

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 // This file measures how soon a waiting job continues in an idle app, and what waiting jobs cost.
@@ -32,8 +34,8 @@ func flowLatency(ctx context.Context, w *sheet, scale int) error {
 		flow   flow
 		notify bool
 	}{
-		{"a signal from the same process", flow{Awaits: true}, false},
-		{"a signal from another database handle, with `Notify`", flow{Awaits: true}, true},
+		{"a signal from the same process", flow{Signals: 1}, false},
+		{"a signal from another database handle, with `Notify`", flow{Signals: 1}, true},
 		{"the last child", flow{Children: 1}, false},
 	} {
 		times, err := wakeTimes(ctx, c.flow, c.notify, samples)
@@ -56,27 +58,32 @@ func wakeTimes(ctx context.Context, f flow, notify bool, samples int) (times []f
 		wait(ctx, flowPause+rand.N(flowPause))
 		happened <- time.Now()
 	}
-	s := &settleFlows{notify: notify, childRuns: pause, finished: func() { continued <- time.Now() }}
+	s := &settleFlows{database: postgresFlowsWith(postgres.Options{Notify: notify}), childRuns: pause, finished: func() { continued <- time.Now() }}
 	e, err := s.open(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer e.end()
-	sender := s.queue
+	db, err := openPostgres()
+	if err != nil {
+		return nil, err
+	}
+	defer db.Close()
+	sender := s
 	if notify {
-		db, other, err := s.connect()
+		other, err := s.database.connect() // this app does not run
 		if err != nil {
 			return nil, err
 		}
-		defer db.Close()
-		sender = other.EnqueueOnly(flowQueue)
+		defer other.close()
+		sender = &settleFlows{queue: other.queue}
 	}
-	for i := range samples {
-		id, err := e.start(ctx, f)
-		if err == nil && f.Awaits {
-			if err = e.waiting.reaches(ctx, 1); err == nil {
+	for range samples {
+		id, succeeded, err := e.start(ctx, f)
+		if err == nil && f.Signals > 0 {
+			if err = waitingFlows(db).reaches(ctx, 1); err == nil {
 				pause()
-				err = flowSignal.Send(ctx, sender, id, true)
+				err = sender.signal(ctx, id, 0)
 			}
 		}
 		if err != nil {
@@ -88,18 +95,34 @@ func wakeTimes(ctx context.Context, f flow, notify bool, samples int) (times []f
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		if err := e.succeeded.reaches(ctx, (i+1)*(1+f.Children)); err != nil {
+		if err := succeeded(); err != nil {
 			return nil, err
 		}
 	}
 	return times, nil
 }
 
+// waitingFlows counts the workflows that wait for a signal or a child.
+func waitingFlows(db *sql.DB) counter {
+	return sqlCount(db, flowTable+" WHERE queue = '"+flowQueue+"' AND snoozes > 0 AND processed_at IS NULL")
+}
+
+// reaches waits until the count is at least want. The polls take at most a tenth of the time.
+func (count counter) reaches(ctx context.Context, want int) error {
+	for {
+		began := time.Now()
+		if n, err := count(ctx); err != nil || n >= want {
+			return err
+		}
+		wait(ctx, max(2*time.Millisecond, 9*time.Since(began)))
+	}
+}
+
 // idleLoad is a kind of waiting job.
 type idleLoad struct {
 	name string
 	jobs int
-	fill func(ctx context.Context, s *settleFlows, e flowEngine, n int) error
+	fill func(ctx context.Context, s *settleFlows, db *sql.DB, n int) error
 }
 
 func flowIdleCost(ctx context.Context, w *sheet, scale int) error {
@@ -108,7 +131,7 @@ func flowIdleCost(ctx context.Context, w *sheet, scale int) error {
 		"for %d rounds. The jobs that wait for a signal are copies of one such row. Each parent has one delayed child. The server's CPU "+
 		"time is that of all its processes.\n\n", flowWorkers, window, rounds)
 	loads := []idleLoad{
-		{"nothing", 0, func(context.Context, *settleFlows, flowEngine, int) error { return nil }},
+		{"nothing", 0, func(context.Context, *settleFlows, *sql.DB, int) error { return nil }},
 		{"delayed jobs", max(1, idleJobs/scale), fillDelayed},
 		{"for a signal", max(1, idleJobs/scale), fillAwaiting},
 		{"for a child", max(1, idleParents/scale), fillParents},
@@ -146,21 +169,21 @@ type idleCosts struct {
 // prepare fills the tables, and stops the app that has done so. A PostgreSQL session that has prepared a statement
 // on an empty table replans it for a while once the table is large, and that is a cost of filling, not of waiting.
 func (load idleLoad) prepare(ctx context.Context) error {
-	s := &settleFlows{finished: func() {}, childOptions: []job.Option{job.Delay(flowWait)}, leavesTables: true}
-	e, err := s.open(ctx)
-	if err != nil {
-		return err
-	}
-	err = load.fill(ctx, s, e, load.jobs)
-	e.end()
-	if err != nil {
-		return err
-	}
 	db, err := openPostgres()
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+	s := &settleFlows{database: postgresFlows, childOptions: []job.Option{job.Delay(flowWait)}, leavesTables: true}
+	e, err := s.open(ctx)
+	if err != nil {
+		return err
+	}
+	err = load.fill(ctx, s, db, load.jobs)
+	e.end()
+	if err != nil {
+		return err
+	}
 	if _, err := db.ExecContext(ctx, fmt.Sprintf("VACUUM ANALYZE %[1]s, %[1]s_batches, %[1]s_batch_parts, %[1]s_children", flowTable)); err != nil {
 		return err
 	}
@@ -175,19 +198,24 @@ func (load idleLoad) measure(ctx context.Context, window time.Duration, cost *id
 	if err := load.prepare(ctx); err != nil {
 		return err
 	}
-	s := &settleFlows{finished: func() {}, reusesTables: true}
+	db, err := openPostgres()
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	s := &settleFlows{database: postgresFlows, reusesTables: true}
 	e, err := s.open(ctx)
 	if err != nil {
 		return err
 	}
 	defer e.end()
-	if err := s.sql.QueryRowContext(ctx, "SELECT pg_total_relation_size('"+flowTable+"') / 1048576.0").Scan(&cost.megabytes); err != nil {
+	if err := db.QueryRowContext(ctx, "SELECT pg_total_relation_size('"+flowTable+"') / 1048576.0").Scan(&cost.megabytes); err != nil {
 		return err
 	}
 	wait(ctx, window/4) // polls are more frequent just after a start
 
 	// The server's time is omitted if its processes cannot be read, as in a container.
-	server, noServer := postgresProcess(ctx, s.sql)
+	server, noServer := postgresProcess(ctx, db)
 	serverTime := func() (total time.Duration) {
 		if noServer == nil {
 			total, noServer = server.cpu()
@@ -203,7 +231,7 @@ func (load idleLoad) measure(ctx context.Context, window time.Duration, cost *id
 	return ctx.Err()
 }
 
-func fillDelayed(ctx context.Context, s *settleFlows, _ flowEngine, n int) error {
+func fillDelayed(ctx context.Context, s *settleFlows, _ *sql.DB, n int) error {
 	for part := range slices.Chunk(make([]flow, n), 5000) {
 		if _, err := flowJob.EnqueueMany(ctx, s.queue, part, job.Delay(flowWait)); err != nil {
 			return err
@@ -213,28 +241,28 @@ func fillDelayed(ctx context.Context, s *settleFlows, _ flowEngine, n int) error
 }
 
 // fillAwaiting runs one job to its wait and copies its row, which is much quicker than running them all.
-func fillAwaiting(ctx context.Context, s *settleFlows, e flowEngine, n int) error {
-	if _, err := e.start(ctx, flow{Awaits: true}); err != nil {
+func fillAwaiting(ctx context.Context, s *settleFlows, db *sql.DB, n int) error {
+	if _, _, err := s.start(ctx, flow{Signals: 1}); err != nil {
 		return err
 	}
-	if err := e.waiting.reaches(ctx, 1); err != nil {
+	if err := waitingFlows(db).reaches(ctx, 1); err != nil {
 		return err
 	}
 	var columns string
-	err := s.sql.QueryRowContext(ctx, `SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
+	err := db.QueryRowContext(ctx, `SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
 		WHERE attrelid = '`+flowTable+`'::regclass AND attnum > 0 AND attname <> 'id' AND attgenerated = ''`).Scan(&columns)
 	if err == nil {
-		_, err = s.sql.ExecContext(ctx, fmt.Sprintf("INSERT INTO %[1]s (%[2]s) SELECT %[2]s FROM %[1]s, generate_series(2, %[3]d)", flowTable, columns, n))
+		_, err = db.ExecContext(ctx, fmt.Sprintf("INSERT INTO %[1]s (%[2]s) SELECT %[2]s FROM %[1]s, generate_series(2, %[3]d)", flowTable, columns, n))
 	}
 	if err != nil {
 		return err
 	}
-	return e.waiting.is(n)(ctx)
+	return waitingFlows(db).is(n)(ctx)
 }
 
-func fillParents(ctx context.Context, s *settleFlows, e flowEngine, n int) error {
+func fillParents(ctx context.Context, s *settleFlows, db *sql.DB, n int) error {
 	if _, err := flowJob.EnqueueMany(ctx, s.queue, slices.Repeat([]flow{{Children: 1}}, n)); err != nil {
 		return err
 	}
-	return e.waiting.reaches(ctx, n)
+	return waitingFlows(db).reaches(ctx, n)
 }
