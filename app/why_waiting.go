@@ -21,7 +21,7 @@ const (
 	WaitBackoff  = WaitKind(waiting.Backoff)  // its next attempt
 	WaitSnooze   = WaitKind(waiting.Snooze)   // the end of a snooze
 	WaitSleep    = WaitKind(waiting.Sleep)    // the end of job.Sleep
-	WaitSignal   = WaitKind(waiting.Signal)   // a signal
+	WaitSignal   = WaitKind(waiting.Signal)   // a signal, or a message in a mailbox
 	WaitChildren = WaitKind(waiting.Children) // its child jobs
 	WaitPause    = WaitKind(waiting.Pause)    // the end of a pause, or a circuit breaker
 	WaitLimit    = WaitKind(waiting.Limit)    // a concurrency or rate limit
@@ -36,6 +36,9 @@ type Wait struct {
 	Kind WaitKind
 	// Step is the name of the step that waits, for WaitSleep, WaitSignal and WaitChildren.
 	Step string
+	// Signals and Mailboxes are set for WaitSignal. Any one of them ends the wait.
+	Signals   []AwaitedSignal
+	Mailboxes []string
 	// Until is the time at which the wait ends or times out. It is zero if there is none.
 	Until time.Time
 	// Blocker is the earlier job for WaitFIFO, and the pending child that most needs attention for WaitChildren.
@@ -45,6 +48,9 @@ type Wait struct {
 	// it may quote keys, errors and the names of workers, and its wording may change.
 	Text string
 }
+
+// AwaitedSignal is a signal that a job waits for. Round is the argument of its For method, or empty.
+type AwaitedSignal struct{ Name, Round string }
 
 // Blocker is a job that another job waits for.
 type Blocker struct {
@@ -105,7 +111,10 @@ func (a *App[Q]) unfinishedJob(ctx context.Context, table sqlq.Browser, id strin
 
 func waitsOf(reasons []waiting.Reason) (all []Wait) {
 	for _, r := range reasons {
-		w := Wait{Kind: WaitKind(r.Kind), Step: r.Name, Until: r.Until, Text: r.String()}
+		w := Wait{Kind: WaitKind(r.Kind), Step: r.Name, Mailboxes: r.Mailboxes, Until: r.Until, Text: r.String()}
+		for _, signal := range r.Signals {
+			w.Signals = append(w.Signals, AwaitedSignal(signal))
+		}
 		if b := r.Blocker; b != nil {
 			w.Blocker = &Blocker{ID: b.ID, Queue: b.Queue, Type: b.Type, Waits: waitsOf(b.Reasons)}
 		}

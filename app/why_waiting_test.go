@@ -52,7 +52,7 @@ func TestWhyWaiting_FollowsAWorkflowWithoutRun(t *testing.T) {
 		f.until(child, func(info sqlq.Info) bool { return info.Snoozes > 0 })
 		deadline := f.entry(child, "approval").Until
 		signal := `signal "approval" until ` + deadline.Format(time.RFC3339)
-		ofChild := []app.Wait{{Kind: app.WaitSignal, Step: "approval", Until: deadline, Text: signal}}
+		ofChild := []app.Wait{{Kind: app.WaitSignal, Step: "approval", Signals: []app.AwaitedSignal{{Name: "approval"}}, Until: deadline, Text: signal}}
 		assert.Equal(t, ofChild, whyWaiting(t, site, child))
 		assert.Equal(t, []app.Wait{{
 			Kind: app.WaitChildren, Step: "all", Blocker: &app.Blocker{ID: child, Queue: "other", Type: "flow", Waits: ofChild},
@@ -67,6 +67,23 @@ func TestWhyWaiting_FollowsAWorkflowWithoutRun(t *testing.T) {
 			assert.ErrorIs(t, err, sqlq.ErrNotFound, unknown)
 		}
 	})
+}
+
+func TestWhyWaiting_ListsTheCasesOfFirstWithoutADeadline(t *testing.T) {
+	f := newFlows(t, openSQLite(t), app.Config{})
+	questions := job.DefineMailbox[string]("questions")
+	f.Router.Use(questions)
+	id := f.enqueue("order", func(ctx context.Context, _ *settle.Delivery) (string, error) {
+		var value *string
+		return "", job.First(ctx, "next", app.Forever, questions.Into(&value), approval.For("2").Into(&value))
+	})
+	f.start()
+	f.until(id, isWaiting)
+
+	assert.Equal(t, []app.Wait{{
+		Kind: app.WaitSignal, Step: "next", Signals: []app.AwaitedSignal{{Name: "approval", Round: "2"}}, Mailboxes: []string{"questions"},
+		Text: `signal "approval", round "2" or a message in mailbox "questions"`,
+	}}, whyWaiting(t, f.website(), id))
 }
 
 func TestWhyWaiting_IsEmptyForADeadJobUntilItIsResumed(t *testing.T) {

@@ -27,7 +27,7 @@ const (
 	Backoff  Kind = "backoff"
 	Snooze   Kind = "snooze"
 	Sleep    Kind = steplog.Sleep
-	Signal   Kind = steplog.Await
+	Signal   Kind = steplog.Await // also for a First, and for a mailbox
 	Children Kind = steplog.Children
 	Pause    Kind = "pause"
 	Limit    Kind = "limit"
@@ -45,14 +45,23 @@ type Reason struct {
 	// Plain is What without such a quote. It is empty if What has none.
 	Plain string     `json:"-"`
 	By    control.By `json:"-"`
-	// Until is when the wait ends, or zero if that is not known.
+	// Until is when the wait ends, or zero if it has no known end.
 	Until time.Time `json:"until,omitzero"`
-	// Name is the name of the step that waits. Signal and Round are set for the kind Signal.
-	Name   string `json:"name,omitempty"`
-	Signal string `json:"signal,omitempty"`
-	Round  string `json:"round,omitempty"`
+	// Name is the name of the step that waits.
+	Name string `json:"name,omitempty"`
+	// For the kind Signal, any one of Signals and Mailboxes ends the wait. Signal and Round name the first of them.
+	Signals   []AwaitedSignal `json:"signals,omitempty"`
+	Mailboxes []string        `json:"mailboxes,omitempty"`
+	Signal    string          `json:"signal,omitempty"`
+	Round     string          `json:"round,omitempty"`
 	// Blocker is the earlier job of a FIFO key, or the pending child that most needs attention. It may be nil.
 	Blocker *Blocker `json:"blocker,omitempty"`
+}
+
+// AwaitedSignal is a signal that a job waits for.
+type AwaitedSignal struct {
+	Name  string `json:"name"`
+	Round string `json:"round,omitempty"`
 }
 
 // Blocker is a job that another job waits for.
@@ -144,16 +153,7 @@ func openWaits(job *sqlq.Job) []steplog.Entry {
 // delays returns why a job is not due.
 func delays(job *sqlq.Job, f Facts) (all []Reason) {
 	for _, e := range openWaits(job) {
-		r := Reason{Kind: Kind(e.Kind), What: fmt.Sprintf("the end of sleep %q", e.Name), Plain: "a step", Name: e.Name, Until: e.Until}
-		switch r.Kind {
-		case Signal:
-			r.Signal, r.Round = steplog.SplitSignalName(e.Name)
-			r.What = DescribeSignal(r.Signal, r.Round)
-		case Children:
-			r.What = fmt.Sprintf("the child jobs of %q", e.Name)
-			r.Blocker = f.Children[e.Batch]
-		}
-		all = append(all, r)
+		all = append(all, stepReason(e, f))
 	}
 	// A snooze after a failure leaves the job in the state retrying, so only the history distinguishes it from a
 	// backoff. A step's wait is a snooze too, and must not be listed twice.
@@ -175,6 +175,45 @@ func delays(job *sqlq.Job, f Facts) (all []Reason) {
 		r.What = "a snooze"
 	}
 	return append(all, r)
+}
+
+// stepReason returns the reason of an open wait.
+func stepReason(e steplog.Entry, f Facts) Reason {
+	r := Reason{Plain: "a step", Name: e.Name}
+	if e.HasDeadline() {
+		r.Until = e.Until
+	}
+	switch e.Kind {
+	case steplog.Sleep:
+		r.Kind = Sleep
+		r.What = fmt.Sprintf("the end of sleep %q", e.Name)
+	case steplog.Children:
+		r.Kind = Children
+		r.What = fmt.Sprintf("the child jobs of %q", e.Name)
+		r.Blocker = f.Children[e.Batch]
+	default:
+		r.Kind = Signal
+		r.setTopics(e.Awaited())
+	}
+	return r
+}
+
+func (r *Reason) setTopics(topics []steplog.Topic) {
+	var texts []string
+	for i, t := range topics {
+		if i == 0 {
+			r.Signal = t.Name
+			r.Round = t.Round
+		}
+		if t.Mailbox {
+			r.Mailboxes = append(r.Mailboxes, t.Name)
+			texts = append(texts, fmt.Sprintf("a message in mailbox %q", t.Name))
+		} else {
+			r.Signals = append(r.Signals, AwaitedSignal{t.Name, t.Round})
+			texts = append(texts, DescribeSignal(t.Name, t.Round))
+		}
+	}
+	r.What = strings.Join(texts, " or ")
 }
 
 // DescribeSignal names a signal. round may be empty.

@@ -66,10 +66,16 @@ func TestReasons_CoverEachKind(t *testing.T) {
 		"snooze with a text, after a failure": {
 			[]edit{after(sqlq.JobRetrying, 1, sqlq.Attempt{Outcome: "retried"}, sqlq.Attempt{Outcome: "snoozed", Note: "no scan"})}, []Kind{Snooze}, "a snooze (no scan)" + until,
 		},
-		"snooze without a record": {[]edit{after(sqlq.JobScheduled, 0), func(j *sqlq.Job, _ *Facts) { j.Snoozes = 1 }}, []Kind{Snooze}, "a snooze" + until},
-		"sleep":                   {[]edit{snoozed, step(steplog.Entry{Kind: steplog.Sleep, Name: "nap", Until: later})}, []Kind{Sleep}, `the end of sleep "nap"` + until},
-		"signal":                  {[]edit{snoozed, step(steplog.Entry{Kind: steplog.Await, Name: "ok/2", Until: later})}, []Kind{Signal}, `signal "ok", round "2"` + until},
-		"signal that is overdue":  {[]edit{step(steplog.Entry{Kind: steplog.Await, Name: "ok", Until: now})}, []Kind{Busy}, allBusy},
+		"snooze without a record":   {[]edit{after(sqlq.JobScheduled, 0), func(j *sqlq.Job, _ *Facts) { j.Snoozes = 1 }}, []Kind{Snooze}, "a snooze" + until},
+		"sleep":                     {[]edit{snoozed, step(steplog.Entry{Kind: steplog.Sleep, Name: "nap", Until: later})}, []Kind{Sleep}, `the end of sleep "nap"` + until},
+		"signal":                    {[]edit{snoozed, step(steplog.Entry{Kind: steplog.Await, Name: "ok/2", Until: later})}, []Kind{Signal}, `signal "ok", round "2"` + until},
+		"signal that is overdue":    {[]edit{step(steplog.Entry{Kind: steplog.Await, Name: "ok", Until: now})}, []Kind{Busy}, allBusy},
+		"signal without a deadline": {[]edit{snoozed, step(steplog.Entry{Kind: steplog.Await, Name: "ok", Until: steplog.Never})}, []Kind{Signal}, `signal "ok"`},
+		"first of several": {
+			[]edit{snoozed, step(steplog.Entry{Kind: steplog.First, Name: "next", Signals: []string{"paid", "ok/2"}, Mailboxes: []string{"chat"}, Until: later})},
+			[]Kind{Signal},
+			`signal "paid" or signal "ok", round "2" or a message in mailbox "chat"` + until,
+		},
 		"children": {
 			[]edit{snoozed, step(steplog.Entry{Kind: steplog.Children, Name: "all", Batch: "b", Count: 1}), func(_ *sqlq.Job, f *Facts) { f.Children = map[string]*Blocker{"b": blocker} }},
 			[]Kind{Children},
