@@ -67,12 +67,12 @@ func first(ctx context.Context, name, kind string, timeout time.Duration, cases 
 		}
 		entry := c.Entry
 		if entry.At.IsZero() || entry.IsOpenAwait() {
-			if entry, err = c.await(ctx, job, timeout, cases); err != nil {
-				return err
-			}
+			entry, err = c.await(ctx, job, timeout, cases)
+		} else {
+			err = c.linkDelivered(ctx)
 		}
-		if entry.TimedOut {
-			return nil
+		if err != nil || entry.TimedOut {
+			return err
 		}
 		from := cmp.Or(entry.From, entry.Name)
 		i := slices.IndexFunc(cases, func(one Case) bool { return one.topic.Entry() == from })
@@ -137,7 +137,7 @@ func (c *stepCall) await(ctx context.Context, job workflow.Job, timeout time.Dur
 	case stored.Name != "":
 		name, round := steplog.SplitSignalName(stored.Name)
 		entry = workflow.Signal{Name: name, Round: round, Value: stored.Value, Trace: stored.Trace}.Ends(entry, now)
-		return entry, c.store(ctx, history.Receiving(entry, true, ""))
+		return entry, c.store(ctx, history.Receiving(c.linkSender(entry), true, ""))
 	}
 	signal, err := s.earliest(ctx, job, entry, cases)
 	switch {
@@ -145,7 +145,7 @@ func (c *stepCall) await(ctx context.Context, job workflow.Job, timeout time.Dur
 		return entry, err
 	case signal != nil:
 		entry = signal.Ends(entry, time.Now())
-		return entry, c.store(ctx, history.Receiving(entry, !signal.Mailbox, signal.Row))
+		return entry, c.store(ctx, history.Receiving(c.linkSender(entry), !signal.Mailbox, signal.Row))
 	case !now.Before(entry.Until):
 		entry.TimedOut = true
 		return entry, c.store(ctx, history.Storing(entry))

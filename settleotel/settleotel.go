@@ -38,6 +38,7 @@
 //   - settle.type: Message.Type, the job type
 //   - settle.attempt: the attempt number, starting at 1
 //   - settle.step.name, settle.step.iteration: a step's name, and a loop's iteration, starting at 1
+//   - settle.signal: the signal or mailbox, on the link from the run that receives it to its sender
 //   - settle.outcome: the handler's outcome or, on a settlement span, the verdict; snooze on a step that waits
 //   - settle.cause, settle.delay: the cause, and the retry delay in seconds
 //   - error.type: panic, refused, config, no_outcome, no_event, too_many_attempts, crashed,

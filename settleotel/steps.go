@@ -5,17 +5,19 @@ import (
 	"errors"
 
 	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
 )
 
-// This file traces the steps of a workflow.
+// This file traces the steps and signals of a workflow.
 
 const (
 	stepNameKey      = attribute.Key("settle.step.name")
 	stepIterationKey = attribute.Key("settle.step.iteration")
+	signalKey        = attribute.Key("settle.signal")
 )
 
 // StartStep implements [hook.StepTracer]. The span is named after the job's type, because a step's name may
@@ -35,5 +37,13 @@ func (h *processSpan) StartStep(ctx context.Context, step hook.Step) (context.Co
 			err = nil
 		}
 		endSpan(span, err)
+	}
+}
+
+// LinkSender implements [hook.StepTracer].
+func (h *processSpan) LinkSender(name, traceparent string) {
+	sender := propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{"traceparent": traceparent})
+	if link := trace.LinkFromContext(sender, signalKey.String(name)); link.SpanContext.IsValid() {
+		h.span.AddLink(link)
 	}
 }

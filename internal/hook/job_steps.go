@@ -19,6 +19,9 @@ type StepTracer interface {
 	// StartStep returns the context for the step's function. The caller calls end once, with the error of the
 	// function or of storing its result.
 	StartStep(ctx context.Context, step Step) (_ context.Context, end func(error))
+	// LinkSender reports that the run has received a signal or a message of a mailbox. name includes the signal's
+	// round, and traceparent is the W3C header of the sender's span.
+	LinkSender(name, traceparent string)
 }
 
 type stepTracerKey struct{}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
@@ -30,6 +31,8 @@ import (
 var (
 	checkout = job.Define[int]("checkout", job.Backoff(settle.Backoff{Base: time.Millisecond}))
 	pack     = job.Define[int]("pack")
+	paid     = job.DefineSignal[int]("paid")
+	chat     = job.DefineMailbox[int]("chat")
 
 	errDeclined = errors.New("declined")
 )
@@ -189,4 +192,65 @@ func TestChildSpans_NameTheQueueOfTheChildren(t *testing.T) {
 	assert.Equal(t, `  step checkout [fulfil] [snooze]
     send jobs/parcels [jobs/parcels]
 `, a.below(a.runs()[0], "  "))
+}
+
+func TestSenderLink_IsOnlyOnTheRunThatReceives(t *testing.T) {
+	a := newTracedApp(t)
+	a.Router.Use(paid, chat)
+	waits := []func(context.Context) (int, bool, error){
+		func(ctx context.Context) (int, bool, error) { return paid.For("early").Await(ctx, time.Hour) },
+		func(ctx context.Context) (int, bool, error) { return paid.Await(ctx, time.Hour) },
+		func(ctx context.Context) (int, bool, error) { return chat.Receive(ctx, "next", time.Hour) },
+	}
+	var want []string // the links that the runs should have
+	var runs, received int
+	sent := make(chan struct{})
+	handler := func(ctx context.Context, _ *settle.Delivery) error {
+		<-sent
+		runs++
+		for i, wait := range waits {
+			if _, _, err := wait(ctx); err != nil {
+				return err
+			}
+			// The run that receives a value fails without a further write, so that the next one replays the wait.
+			if i == received {
+				received++
+				want = append(want, fmt.Sprintf("run %d: %s", runs, []string{"paid/early", "paid", "chat"}[i]))
+				return errDeclined
+			}
+		}
+		return nil
+	}
+	senders := map[trace.TraceID]string{}
+	request := func(name string) context.Context {
+		ctx, span := a.tracer.Start(t.Context(), "request")
+		defer span.End()
+		senders[span.SpanContext().TraceID()] = name
+		return ctx
+	}
+	awaitStep := func(id, step string) {
+		require.Eventually(t, func() bool {
+			all, err := a.WhyWaiting(t.Context(), id)
+			return err == nil && len(all) == 1 && all[0].Step == step
+		}, time.Minute, 5*time.Millisecond)
+	}
+	require.NoError(t, a.run(handler, func(id string) {
+		assert.NoError(t, paid.For("early").Send(request("paid/early"), a.orders, id, 1))
+		close(sent)
+		awaitStep(id, "paid")
+		require.NoError(t, paid.Send(request("paid"), a.orders, id, 1))
+		awaitStep(id, "next")
+		require.NoError(t, chat.Send(request("chat"), a.orders, id, 1))
+	}))
+
+	var links []string
+	for i, run := range a.runs() {
+		for _, link := range run.Links {
+			name := senders[link.SpanContext.TraceID()]
+			links = append(links, fmt.Sprintf("run %d: %s", i+1, name))
+			assert.Equal(t, []attribute.KeyValue{attribute.String("settle.signal", name)}, link.Attributes)
+		}
+	}
+	assert.Len(t, want, len(waits))
+	assert.Equal(t, want, links)
 }

@@ -59,7 +59,7 @@ type Entry struct {
 
 	Received time.Time `json:"received,omitzero"`   // when the signal arrived
 	TimedOut bool      `json:"timed_out,omitempty"` // the wait has ended without a signal
-	Trace    string    `json:"trace,omitempty"`     // the signal's traceparent header
+	Trace    string    `json:"trace,omitempty"`     // the signal's traceparent header, until a run has linked to it
 
 	// Signals and Mailboxes are what a First waits for, and From is the one that it has received. Signals are named
 	// by [SignalName].

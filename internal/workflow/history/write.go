@@ -157,6 +157,14 @@ func (h *History) Head() string {
 	return h.stored.head
 }
 
+// Amend makes the next write store e as the call's entry. Unlike a [Change], that never counts as progress.
+func (c *Call) Amend(e steplog.Entry) {
+	c.h.mu.Lock()
+	defer c.h.mu.Unlock()
+	c.Entry = e
+	c.h.names.amended[e.Name] = e
+}
+
 // Waiting returns e as a new wait stores it.
 func (h *History) Waiting(e steplog.Entry) steplog.Entry {
 	h.mu.Lock()
