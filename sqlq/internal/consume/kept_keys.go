@@ -7,8 +7,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/chore"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -18,8 +17,6 @@ import (
 // ErrKeptWithDeadTable is the error of such a message in a queue whose dead letters move to another table.
 var ErrKeptWithDeadTable = fmt.Errorf("%w: UniqueWhileKept needs dead letters in the job's own table, where a job keeps its key; "+
 	"remove Options.DeadLetter, or name a group", errors.ErrUnsupported)
-
-var holdSweepTask = outage.Task{Name: "deleting the unique keys of deleted jobs", Effect: "the table keeps a row for each, but the keys are free"}
 
 // UsesDeadTable reports whether this process has an open session on the queue that moves dead letters to another table.
 func UsesDeadTable(db *database.Database, queue schema.QueueKey) bool {
@@ -39,11 +36,9 @@ func (s *core) claimedKept(r *row) {
 		r.MarkMalformed(settle.Permanent(ErrKeptWithDeadTable))
 	}
 	s.tasks.startOne(&s.sweepsHolds, func(ctx context.Context) {
-		var check outage.Check
-		for ctxtime.Sleep(ctx, expireAfter*s.queue.DB.Poll) {
-			if err := s.queue.SweepHolds(ctx); err == nil || !s.queue.DB.Unavailable(err) { // claims report an outage
-				check.Record(ctx, s.reg.Logger, holdSweepTask, err)
-			}
-		}
+		chore.Chore{
+			Every: expireAfter * s.queue.DB.Poll, Logger: s.reg.Logger, Quiet: s.queue.DB.Unavailable, // claims report an outage
+			Name: "deleting the unique keys of deleted jobs", Effect: "the table keeps a row for each, but the keys are free",
+		}.Run(ctx, func(ctx context.Context, _ *chore.Round) error { return s.queue.SweepHolds(ctx) })
 	})
 }
