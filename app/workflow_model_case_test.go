@@ -15,7 +15,6 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -49,10 +48,12 @@ type modelCase struct {
 	effects  int               // how many the steps have had, in all
 	verdicts map[string]string // the text of each failure of Try
 	signals  []*modelSignal
-	reached  map[string]int // how often a handler has reached each signal and failure
-	running  int            // handlers
-	runs     int            // of all handlers
-	failures int            // the permanent ones and the interruptions, which can dead-letter the root
+	accepted []acceptedSend
+	received map[string]string // the body that each wait has returned
+	reached  map[string]int    // how often a handler has reached each signal and failure
+	running  int               // handlers
+	runs     int               // of all handlers
+	failures int               // the permanent ones and the interruptions, which can dead-letter the root
 	resumes  int
 	problems []error
 }
@@ -63,11 +64,9 @@ type modelJob struct {
 	id        string // empty until its first run
 	succeeded bool   // its parent has seen that
 	dooms     int
-}
 
-type modelSignal struct {
-	job, round  string
-	early, sent bool
+	handledBy, steppedBy [modelVersions + 1]bool // the versions of the workers that have run it, and one of its steps
+	version              int                     // that of its effects, once they are checked
 }
 
 func newModelCase(w *modelWorld, seed int) *modelCase {
@@ -75,6 +74,7 @@ func newModelCase(w *modelWorld, seed int) *modelCase {
 	c := &modelCase{
 		modelWorld: w, seed: seed, random: rand.New(rand.NewPCG(uint64(seed), 1)), hasty: seed%3 == 0, events: make(chan struct{}, 1),
 		jobs: map[string]*modelJob{}, steps: map[string]*modelStep{}, reached: map[string]int{}, verdicts: map[string]string{},
+		received: map[string]string{},
 	}
 	parts := []*node{g.generate(3, true), g.branch(g.IntN(2), true)}
 	g.Shuffle(len(parts), func(i, j int) { parts[i], parts[j] = parts[j], parts[i] })
@@ -84,12 +84,10 @@ func newModelCase(w *modelWorld, seed int) *modelCase {
 		if path == at.job {
 			c.jobs[path] = &modelJob{node: n, at: at}
 		}
-		switch n.kind {
-		case aStep:
+		if n.kind == aStep {
 			c.steps[path] = new(modelStep)
-		case aSignal:
-			c.signals = append(c.signals, &modelSignal{job: at.job, round: path, early: n.early})
 		}
+		c.planSignals(n, at)
 	})
 	return c
 }
@@ -142,8 +140,8 @@ func (c *modelCase) idOf(name string) string {
 	return c.jobs[name].id
 }
 
-// handle is the handler of the job with the given name.
-func (c *modelCase) handle(ctx context.Context, name string, d *settle.Delivery) (string, error) {
+// handle is the handler of the job with the given name, in a worker of the given version.
+func (c *modelCase) handle(ctx context.Context, name string, version int, d *settle.Delivery) (string, error) {
 	j := c.jobs[name]
 	c.locked(func() {
 		c.expect(j.id == "" || j.id == d.ID, "job %s was created twice", name)
@@ -151,7 +149,8 @@ func (c *modelCase) handle(ctx context.Context, name string, d *settle.Delivery)
 		c.expect(d.Key == c.key(), "job %s has the key %q", name, d.Key)
 		j.id = d.ID
 		c.running++
-		ctx = context.WithValue(ctx, runKey{}, c.effects)
+		j.handledBy[version] = true
+		ctx = context.WithValue(ctx, runKey{}, modelRun{c.effects, version})
 	})
 	defer offer(c.events)
 	defer c.locked(func() {
@@ -234,7 +233,11 @@ func (c *modelCase) finish(ctx context.Context, id string) error {
 	if err = errors.Join(err, c.reviveDescendants(ctx), c.awaitEnd(ctx, c.sendSignals)); err != nil {
 		return fmt.Errorf("%w\n%s", err, c.describe())
 	}
-	if err := c.check(c.root.unpad(result)); err != nil {
+	ends, err := c.awaitSignalEnds(ctx)
+	if err == nil {
+		err = c.check(c.root.unpad(result), ends)
+	}
+	if err != nil {
 		return fmt.Errorf("%w\n%s", err, c.describe())
 	}
 	return nil
@@ -290,34 +293,6 @@ func (c *modelCase) disturb(ctx context.Context) error {
 	names := slices.Sorted(maps.Keys(c.jobs))
 	if id := c.idOf(names[c.random.IntN(len(names))]); id != "" {
 		return c.makeDue(ctx, id)
-	}
-	return nil
-}
-
-// sendSignals sends the signals whose time has come. Some follow an undecodable value, and some are repeated.
-func (c *modelCase) sendSignals(ctx context.Context) error {
-	for _, s := range c.signals {
-		var awaited bool
-		c.locked(func() { awaited = c.reached[s.round] > 0 })
-		id := c.idOf(s.job)
-		if s.sent || id == "" || !s.early && !awaited {
-			continue
-		}
-		s.sent = true
-		main, signal := c.queues["main"], approval.For(s.round)
-		optional := strings.HasPrefix(s.round, optionalPrefix)
-		var errs []error
-		if !optional && c.random.IntN(4) == 0 {
-			c.undecodable.Add(1)
-			errs = append(errs, main.Publish(ctx, settle.Message{To: signalQueue, Key: id, Body: []byte("{}"), Headers: settle.Headers{workflow.RoundHeader: s.round}}))
-		}
-		errs = append(errs, signal.Send(ctx, main, id, "first for "+s.round))
-		for range c.random.IntN(3) {
-			errs = append(errs, signal.Send(ctx, main, id, "repeated"))
-		}
-		if err := errors.Join(errs...); err != nil && !(optional && errors.Is(err, job.ErrSignalTooLate)) {
-			return err
-		}
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package app_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,11 +24,19 @@ type modelStep struct {
 	stored      bool
 }
 
-// runKey is the context key of the number of effects that precede a handler's run.
+// modelRun describes the run of a handler.
+type modelRun struct {
+	effects int // those that precede it
+	version int // of its worker
+}
+
+// runKey is the context key of the modelRun.
 type runKey struct{}
 
 // runStep is the function of a step.
-func (c *modelCase) runStep(ctx context.Context, n *node, path string) error {
+func (c *modelCase) runStep(ctx context.Context, n *node, at place) error {
+	path := at.path(n)
+	run := ctx.Value(runKey{}).(modelRun)
 	s, key := c.steps[path], job.IdempotencyKey(ctx)
 	interrupt, inBranch := ctx.Value(interruptKey{}).(context.CancelFunc)
 	isInterrupted := n.interrupted && inBranch
@@ -39,7 +48,8 @@ func (c *modelCase) runStep(ctx context.Context, n *node, path string) error {
 		s.runs++
 		c.effects++
 		s.last = c.effects
-		s.lastRun = ctx.Value(runKey{}).(int)
+		s.lastRun = run.effects
+		c.jobs[at.job].steppedBy[run.version] = true
 		if first = s.runs == 1; first {
 			s.first = c.effects
 		}
@@ -77,11 +87,14 @@ func (c *modelCase) sawFailure(path string, failure error) {
 }
 
 // check returns the rules that a workflow has broken, which has succeeded with the given result.
-func (c *modelCase) check(result string) error {
+func (c *modelCase) check(result string, ends signalEnds) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	start := place{}.child(c.root)
 	walk(c.root, start, c.checkBranch)
+	walk(c.root, start, c.checkTurns)
+	walk(c.root, start, c.checkVersion)
+	c.checkSends(ends)
 	want := c.evaluate(c.root, start)
 	c.expect(result == want, "the result is %.2000s, but the effects lead to %s", result, want)
 	keys := map[string]bool{}
@@ -94,6 +107,25 @@ func (c *modelCase) check(result string) error {
 		c.expect(j.dooms <= 1+c.resumes, "job %s failed %d times after %d resumes", name, j.dooms, c.resumes)
 	}
 	return errors.Join(c.problems...)
+}
+
+// checkVersion checks that a job has run the steps of only one version, that a worker of that version has run the job,
+// and that no older worker has run any of its steps. The caller holds the mutex.
+func (c *modelCase) checkVersion(n *node, at place) {
+	if n.kind != aVersioned {
+		return
+	}
+	j := c.jobs[at.job]
+	for i, step := range n.parts {
+		if c.steps[at.path(step)].runs == 0 {
+			continue
+		}
+		version := i + 1
+		j.version = cmp.Or(j.version, version)
+		c.expect(j.version == version, "job %s has run the steps of two versions", at.job)
+		c.expect(j.handledBy[version], "job %s has version %d, although no such worker has run it", at.job, version)
+		c.expect(!j.steppedBy[version-1], "an older worker has run a step of job %s", at.job)
+	}
 }
 
 func (c *modelCase) isRefunded(n *node, at place) bool {
@@ -133,6 +165,11 @@ func (c *modelCase) evaluate(n *node, at place) string {
 		return "first for " + path
 	case aOwnSignal:
 		return "own for " + path
+	case aVersioned:
+		if newer := n.parts[1]; c.steps[at.path(newer)].runs > 0 {
+			return c.evaluate(newer, at)
+		}
+		return c.evaluate(n.parts[0], at)
 	case aLoop:
 		for i := range n.count {
 			results = append(results, c.evaluate(n.parts[0], at.iteration(i)))

@@ -21,17 +21,20 @@ const (
 	aSignal    nodeKind = "signal"     // awaits a signal that the operator sends
 	aTimeout   nodeKind = "timeout"    // awaits a signal that nobody sends
 	aOwnSignal nodeKind = "own signal" // sends its job a signal, and awaits it with a timeout of zero
+	aMailbox   nodeKind = "mailbox"    // receives messages that the operator sends
+	aRace      nodeKind = "race"       // waits for the first of two signals and a message, and then for the losers
 	aRetry     nodeKind = "retry"      // fails once
 	aFailure   nodeKind = "failure"    // fails permanently, a few times
 	aDoom      nodeKind = "doom"       // always fails permanently, after its parts
 
-	aSequence nodeKind = "sequence"
-	aOuter    nodeKind = "outer step"
-	aLoop     nodeKind = "loop"
-	aParallel nodeKind = "parallel"
-	aCall     nodeKind = "call"
-	aMap      nodeKind = "map"
-	aTolerant nodeKind = "tolerant map" // continues after failed children
+	aSequence  nodeKind = "sequence"
+	aVersioned nodeKind = "versioned" // runs the one of its two steps that belongs to the job's version
+	aOuter     nodeKind = "outer step"
+	aLoop      nodeKind = "loop"
+	aParallel  nodeKind = "parallel"
+	aCall      nodeKind = "call"
+	aMap       nodeKind = "map"
+	aTolerant  nodeKind = "tolerant map" // continues after failed children
 
 	// These are branches. They run their second part, the compensation, if their first part has failed.
 	aStepBranch  nodeKind = "on a step's error"
@@ -44,10 +47,12 @@ type node struct {
 	kind    nodeKind
 	name    string // unique in its seed
 	parts   []*node
-	count   int    // the iterations of a loop, the failures of a failure, or the milliseconds of a wait
+	count   int    // the iterations of a loop, the failures of a failure, the messages of a mailbox, or the milliseconds of a wait
 	queue   string // of the children
 	cancels bool   // a step that cancels the root job in its first run
 	early   bool   // the signal is sent before the job waits for it
+	surplus int    // the messages that a mailbox is sent in addition
+	turns   []int  // the order in which the cases of a race are sent
 	crashes bool   // a step whose handler panics in its first run, after the effect
 	revives bool   // a call whose failed children an operator revives as soon as the handler has seen them
 	padding int    // the bytes that are added to the result of a step, or of the job that begins with this node
@@ -74,7 +79,7 @@ const optionalPrefix = "b"
 // generate returns a workflow. A parent that tolerates failed children would make the result depend on the number of
 // resumes, so mayFail is false below it.
 func (g *generator) generate(depth int, mayFail bool) *node {
-	kinds := []nodeKind{aStep, aStep, aStep, aStep, aSleep, aSignal, aSignal, aTimeout, aOwnSignal, aRetry}
+	kinds := []nodeKind{aStep, aStep, aStep, aStep, aSleep, aSignal, aSignal, aTimeout, aOwnSignal, aRetry, aMailbox, aMailbox, aRace, aVersioned, aVersioned}
 	if mayFail {
 		kinds = append(kinds, aFailure, aFailure)
 	}
@@ -88,6 +93,8 @@ func (g *generator) generate(depth int, mayFail bool) *node {
 	switch n.kind {
 	case aStepBranch:
 		return g.branch(depth-1, mayFail)
+	case aVersioned:
+		n.parts = []*node{g.node(aStep), g.node(aStep)}
 	case aOuter, aLoop, aCall:
 		parts = 1
 	case aSequence, aParallel:
@@ -117,6 +124,7 @@ func (g *generator) node(kind nodeKind, parts ...*node) *node {
 		kind: kind, name: fmt.Sprint(prefix, g.nodes), parts: parts, count: 1 + g.IntN(2),
 		queue: modelQueues[g.IntN(len(modelQueues))], cancels: g.IntN(8) == 0, early: g.IntN(2) == 0,
 		crashes: g.IntN(8) == 0, revives: g.IntN(3) == 0, padding: paddings[g.IntN(len(paddings))],
+		surplus: g.IntN(2), turns: g.Perm(3),
 	}
 }
 
@@ -207,7 +215,7 @@ func (c *modelCase) run(ctx context.Context, id string, n *node, at place) (_ st
 	results := make([]string, len(n.parts))
 	switch n.kind {
 	case aStep:
-		result, err := job.Step(ctx, n.name, func(ctx context.Context) (string, error) { return n.pad(path), c.runStep(ctx, n, path) })
+		result, err := job.Step(ctx, n.name, func(ctx context.Context) (string, error) { return n.pad(path), c.runStep(ctx, n, at) })
 		c.locked(func() { c.steps[path].stored = c.steps[path].stored || err == nil })
 		return n.unpad(result), err
 	case aSleep:
@@ -215,7 +223,16 @@ func (c *modelCase) run(ctx context.Context, id string, n *node, at place) (_ st
 	case aSignal:
 		c.reach(path)
 		value, _, err := approval.For(path).Await(ctx, days)
+		if err == nil {
+			c.recordReceipt(path, value)
+		}
 		return value, err
+	case aMailbox:
+		err = c.runMailbox(ctx, n, path)
+	case aRace:
+		err = c.runRace(ctx, n, path)
+	case aVersioned:
+		return c.run(ctx, id, n.parts[job.VersionOf(ctx)-1], at)
 	case aTimeout:
 		var received bool
 		if _, received, err = approval.For(path).Await(ctx, time.Duration(n.count)*time.Millisecond); received {

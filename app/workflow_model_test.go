@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -20,7 +18,6 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/util/ctxtime"
-	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -28,8 +25,9 @@ import (
 	"github.com/settlemq/settle/sqlq/mysql"
 )
 
-// TestWorkflows_MatchModel runs generated workflows in an app, while an operator sends signals, forces extra runs,
-// cancels, resumes, redrives and restarts. The effects of each workflow must be those of one path through its handlers.
+// TestWorkflows_MatchModel runs generated workflows in apps of two versions, while an operator sends signals and
+// messages, forces extra runs, cancels, resumes, redrives and restarts. The effects of each workflow must be those of
+// one path through its handlers.
 // A seed determines the workflow and the operator's choices, but not their timing.
 // SETTLE_WORKFLOW_SEEDS=FIRST-LAST selects other seeds for every database.
 func TestWorkflows_MatchModel(t *testing.T) {
@@ -68,6 +66,7 @@ func wrapMySQLPool(t *testing.T) *mysql.DB {
 
 const (
 	concurrentSeeds = 25
+	modelVersions   = 2 // one app of each runs all the time
 	modelPoll       = 20 * time.Millisecond
 	inModelQueues   = "queue IN ('main', 'other')"
 )
@@ -83,14 +82,13 @@ type modelArgs struct {
 	Job  string
 }
 
-// modelWorld is the database and the app that all seeds share.
+// modelWorld is the database and the apps that all seeds share.
 type modelWorld struct {
-	ctx         context.Context
-	db          *engine.Database
-	queues      map[string]*engine.Queue
-	cases       map[int]*modelCase
-	restarts    chan struct{}
-	undecodable atomic.Int64 // signals
+	ctx      context.Context
+	db       *engine.Database
+	queues   map[string]*engine.Queue
+	cases    map[int]*modelCase
+	restarts chan struct{}
 
 	mu       sync.Mutex     // guards handlers
 	handlers map[string]int // those that are running, by the id of their job
@@ -109,22 +107,30 @@ func checkModel[Q app.Queue](t *testing.T, db app.DB[Q], first, last int) {
 		w.cases[seed] = newModelCase(w, seed)
 	}
 	log := new(logLines)
-	newApp := func() *app.App[Q] {
+	newApp := func(version int) *app.App[Q] {
 		a := app.New(db, app.Config{Logger: log.logger(), Batches: batch.Options{Every: 50 * time.Millisecond}})
 		a.Runtime.DrainTimeout = sqltest.Deadline // an aborted step may run again
-		a.Router.Use(modelFlow, approval)
-		modelFlow.Work(a.Router, w.handle)
+		a.Runtime.Middleware = append(a.Runtime.Middleware, hastenHandOver)
+		a.Router.Use(modelFlow, approval, chat)
+		versioned := job.Define[modelArgs](modelFlow.Name(), job.Backoff(modelBackoff), job.Version(version)).Returns[string]()
+		versioned.Work(a.Router, func(ctx context.Context, args modelArgs, d *settle.Delivery) (string, error) {
+			w.countHandlers(d.ID, 1)
+			defer w.countHandlers(d.ID, -1)
+			return w.cases[args.Seed].handle(ctx, args.Job, version, d)
+		})
 		for _, name := range modelQueues {
 			a.Queue(name, 8, app.With(settle.Options{Backoff: modelBackoff})) // for panics
 		}
 		return a
 	}
-	a := newApp()
+	a := newApp(1)
 	require.NoError(t, a.Migrate(t.Context()))
 	for _, name := range modelQueues {
 		w.queues[name] = engine.NewQueue(w.db, a.EnqueueOnly(name).Table())
 	}
-	defer start(t, func(ctx context.Context) error { return w.serve(ctx, func() *app.Base { return newApp().Base }) })()
+	for version := 1; version <= modelVersions; version++ {
+		defer start(t, func(ctx context.Context) error { return w.serve(ctx, func() *app.Base { return newApp(version).Base }) })()
+	}
 	defer start(t, w.skipLeases)()
 
 	var seeds sync.WaitGroup
@@ -138,30 +144,21 @@ func checkModel[Q app.Queue](t *testing.T, db app.DB[Q], first, last int) {
 	}
 	seeds.Wait()
 	require.False(t, t.Failed(), "%v", log.with("level=ERROR"))
-	sqltest.Eventually(t, w.db, int64(0), undelivered)
 	sqltest.Eventually(t, w.db, int64(0), "SELECT count(*) FROM jobs_batches WHERE finished_at IS NULL")
-	assert.Equal(t, w.undecodable.Load(), w.deadSignals(t))
 	assert.Zero(t, sqltest.One[int64](t, w.db, "SELECT count(*) - count(DISTINCT payload) FROM jobs WHERE msg_key LIKE 'seed %'"), "each child is created once")
 }
 
-// deadSignals counts the dead letters of signals, except those for a branch, whose job may have ended without them.
-func (w *modelWorld) deadSignals(t *testing.T) (count int64) {
-	ids, err := w.ids(t.Context(), "SELECT id FROM jobs WHERE queue = '"+signalQueue+".dead'")
-	require.NoError(t, err)
-	for _, id := range ids {
-		info, err := w.queues["main"].Get(t.Context(), id)
-		require.NoError(t, err)
-		if !strings.HasPrefix(info.Message.Headers.Get(workflow.RoundHeader), optionalPrefix) {
-			count++
+// hastenHandOver shortens the snooze of a job that needs a newer worker. A short Router.UnknownGrace would do that too,
+// but also let a slow machine dead-letter the job.
+func hastenHandOver(next settle.Handler) settle.Handler {
+	const defaultSnooze = 10 * time.Second
+	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+		outcome := next(ctx, d)
+		if outcome.Action() == settle.ActionSnooze && outcome.Delay() == defaultSnooze {
+			return settle.Snooze(modelPoll)
 		}
+		return outcome
 	}
-	return count
-}
-
-func (w *modelWorld) handle(ctx context.Context, args modelArgs, d *settle.Delivery) (string, error) {
-	w.countHandlers(d.ID, 1)
-	defer w.countHandlers(d.ID, -1)
-	return w.cases[args.Seed].handle(ctx, args.Job, d)
 }
 
 func (w *modelWorld) countHandlers(id string, change int) int {

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file has the operations that only orders get: their failed children are revived, and some orders are deleted.
+// This file has the operations that only orders get: their failed children are revived. It also deletes some orders and chats.
 
 func (o *flowOperator) newOrder() flowJob {
 	order := o.newFlow()
@@ -71,22 +71,22 @@ func (o *flowOperator) isRefunded(order flowJob) bool {
 	return slices.ContainsFunc(o.history.Events, func(e history.Event) bool { return e.Kind == history.OrderRefunded && e.Subject == subject })
 }
 
-// eraseAnyOrder deletes an order in any state, as soon as none of its jobs is running.
-func (o *flowOperator) eraseAnyOrder() {
-	orders := o.orders()
-	if len(orders) == 0 {
+// eraseAny deletes an order or a chat in any state, as soon as none of its jobs is running.
+func (o *flowOperator) eraseAny() {
+	candidates := slices.DeleteFunc(slices.Clone(o.all), func(j flowJob) bool { return !j.isOrder() && !j.isChat() || slices.Contains(o.erased, j) })
+	if len(candidates) == 0 {
 		return
 	}
-	order := pick(o.random, orders...)
+	root := pick(o.random, candidates...)
 	var err error
 	o.awaitProgress(func() bool {
-		_, err = o.queue.DeleteJobs(o.t.Context(), sqlq.JobFilter{RowID: o.ids[order]})
+		_, err = o.queue.DeleteJobs(o.t.Context(), sqlq.JobFilter{RowID: o.ids[root]})
 		return !errors.Is(err, sqlq.ErrInFlight)
 	})
-	require.NoError(o.t, err, "deleting order %v", order)
-	o.erased = append(o.erased, order)
-	o.open = slices.DeleteFunc(o.open, func(j flowJob) bool { return j == order })
-	o.recordRemains(order)
+	require.NoError(o.t, err, "deleting workflow %v", root)
+	o.erased = append(o.erased, root)
+	o.open = slices.DeleteFunc(o.open, func(j flowJob) bool { return j == root })
+	o.recordRemains(root)
 }
 
 // finishOrders gives every failed shipment a last chance to follow its refund. It then searches again for the deleted

@@ -17,7 +17,7 @@ import (
 )
 
 // This file has the workload of the runs with workflows. It signals, cancels and resumes them between faults.
-// Except in a rolling deploy, half of the workflows are orders; see orders_test.go.
+// Some workflows are orders or chats; see orders_test.go and chats_test.go.
 
 var workflowRuns = []config{
 	appOn(onPostgres, noLimit, workflows, inProduction),
@@ -41,17 +41,21 @@ type flowOperator struct {
 	all     []flowJob // the roots
 	open    []flowJob // those that have not succeeded
 	ids     map[flowJob]string
-	signals map[flowJob]int // how many values each job was sent
+	signals map[flowJob]int   // how many values each job was sent
+	unsent  map[flowJob][]int // the topics of the values that each chat is yet to be sent
 	resumes map[flowJob]int
 	erased  []flowJob
 }
 
 func (w *workload) runWorkflows() {
 	sqltest.Exec(w.t, w.db.Database(), "CREATE TABLE flow_effects (message integer NOT NULL)")
-	w.deployApps(false)
+	w.deployApps(releasedWorker == "")
 	table := w.table()
 	table.GroupValue = flowQueue
-	o := &flowOperator{workload: w, queue: w.db.queue(table), ids: map[flowJob]string{}, signals: map[flowJob]int{}, resumes: map[flowJob]int{}}
+	o := &flowOperator{
+		workload: w, queue: w.db.queue(table),
+		ids: map[flowJob]string{}, signals: map[flowJob]int{}, unsent: map[flowJob][]int{}, resumes: map[flowJob]int{},
+	}
 	for fault := range flowFaults {
 		w.publishSimple(1)
 		for range 2 {
@@ -59,6 +63,9 @@ func (w *workload) runWorkflows() {
 			if releasedWorker == "" {
 				o.enqueue(o.newOrder())
 			}
+		}
+		if releasedWorker == "" || fault > lastUpgrade {
+			o.enqueue(o.newChat())
 		}
 		for range 2 + w.random.IntN(6) {
 			w.awaitRounds(1)
@@ -73,7 +80,7 @@ func (w *workload) runWorkflows() {
 			o.cancelTree()
 		}
 		if w.chance(2) {
-			o.eraseAnyOrder()
+			o.eraseAny()
 		}
 	}
 	o.awaitProgress(func() bool {
@@ -122,7 +129,11 @@ func (o *flowOperator) newFlow() flowJob {
 }
 
 func (o *flowOperator) enqueue(root flowJob) {
-	id, err := flowType.Enqueue(o.t.Context(), o.queue, root, job.Key(root.key()))
+	enqueue := flowType.Enqueue
+	if root.isChat() {
+		enqueue = chatTypes[1].Enqueue
+	}
+	id, err := enqueue(o.t.Context(), o.queue, root, job.Key(root.key()))
 	require.NoError(o.t, err)
 	o.note(history.FlowEnqueued, root, 0)
 	if root.isOrder() {
@@ -157,6 +168,8 @@ func (o *flowOperator) tend(oneIn int) {
 		case info.Final == sqlq.FinalSucceeded:
 			o.note(history.FlowSucceeded, root, 0)
 			o.open = slices.DeleteFunc(o.open, func(j flowJob) bool { return j == root })
+		case info.Final == "" && root.isChat():
+			o.sendToChat(root)
 		case info.Final == "" && root.isOrder():
 			o.signal(root)
 		case info.Final == "":
@@ -180,7 +193,10 @@ func (o *flowOperator) signal(j flowJob) {
 	o.signals[j]++
 	value := fmt.Sprint("value ", o.signals[j], " for ", j.key())
 	o.journal.Record(history.Event{Kind: history.FlowSignal, Subject: j.String(), Note: value})
-	require.NoError(o.t, flowSignal.Send(o.t.Context(), o.queue, o.idOf(j), value))
+	err := flowSignal.Send(o.t.Context(), o.queue, o.idOf(j), value)
+	if o.signals[j] == 1 || !errors.Is(err, job.ErrSignalConflict) {
+		require.NoError(o.t, err)
+	}
 }
 
 // cancelAny cancels one of the open workflows, and reports whether it was still unfinished.
@@ -268,6 +284,10 @@ func (o *flowOperator) recordResults() {
 		}
 		o.recordDeaths(root)
 		if slices.Contains(o.open, root) {
+			continue
+		}
+		if root.isChat() {
+			o.recordUnread(root)
 			continue
 		}
 		if root.isOrder() {

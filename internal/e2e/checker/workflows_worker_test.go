@@ -38,6 +38,9 @@ type flowJob struct {
 	// These are set in the jobs of an order; see orders_worker_test.go.
 	Shipping shipping `json:",omitzero"`
 	Failures int      `json:",omitzero"` // how often the shipment fails before it succeeds
+
+	// ChatTimeout is that of each wait of a chat, and zero in other workflows; see chats_worker_test.go.
+	ChatTimeout time.Duration `json:",omitzero"`
 }
 
 func (j flowJob) String() string { return fmt.Sprintf("%d/%d", j.Flow, j.Part) }
@@ -72,6 +75,7 @@ func newFlowApp[Q app.Queue](w *worker, db app.DB[Q], c app.Config) *app.App[Q] 
 	a.Runtime.DrainTimeout = time.Minute
 	a.Router.Use(flowType, flowSignal)
 	flowType.Work(a.Router, w.workFlow)
+	w.serveChats(a.Base)
 	a.Queue(flowQueue, 4)
 	a.Queue(childQueue, 8)
 	return a

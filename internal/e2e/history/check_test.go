@@ -374,6 +374,15 @@ var doctored = []struct {
 	{orderRule, "interrupted step", Model{}, "order-placed of=a; order-shipped of=a; kill; down; order-%s of=a", "shipped", "refunded"},
 	{orderRule, "neither", Model{}, "order-placed of=a; order-refunded of=%s; flow-succeeded of=a", "a", "b"},
 	{"a step keeps its attempt limit", "crash", Model{}, "order-attempt of=a; kill; down; flow-resume of=%s; order-attempt of=a", "a", "b"},
+	{turnRule, "overtaken", Model{}, "chat-sent of=a note=1; chat-sent of=a note=2; chat-received of=a note=%s", "1", "2"},
+	{turnRule, "received twice", Model{}, "chat-sent of=a note=1; chat-received of=a note=1; chat-received of=a note=1 count=%s", "1", "2"},
+	{turnRule, "another winner", Model{}, "chat-sent of=a note=1; chat-sent of=a note=2; chat-received of=a note=1; chat-received of=a note=2 count=%s", "2", "1"},
+	{sendRule, "lost", Model{}, "chat-sent of=a note=1; flow-succeeded of=a; chat-received of=%s note=1; chat-sent of=b note=1", "a", "b"},
+	{sendRule, "both", Model{}, "chat-sent of=a note=1; chat-received of=a note=1; flow-succeeded of=a; chat-dead of=%s note=1 err=unread", "b", "a"},
+	{sendRule, "no reason", Model{}, "chat-sent of=a note=1; flow-succeeded of=a; chat-dead of=a note=1 err=%s", "unread", ""},
+	{sendRule, "deleted", Model{}, "chat-sent of=a note=1; flow-succeeded of=a; flow-erased of=%s count=0", "a", "b"},
+	{"a job keeps its version", "two paths", Model{}, "chat-replied of=a count=1; chat-replied of=a count=%s", "1", "2"},
+	{"a job keeps its version", "outdated worker", Model{}, "chat-outdated of=a; chat-replied of=a count=%s", "1", "2"},
 	{"a deleted workflow leaves no data", "steps", Model{}, "flow-erased of=a count=%s", "0", "1"},
 	{lostHostRule, "late", Model{}, "up p=2; kill; down; vanish; rounds %s p=2; freed", "399", "400"},
 	{lostHostRule, "never", Model{}, "up p=2; kill; down; vanish; %s; rounds 400 p=2", "freed", "info"},
@@ -389,6 +398,10 @@ const oneStartRule = "an attempt limit of 1 allows one start"
 const repeatRule = "a workflow repeats no finished step or child"
 
 const signalRule = "the first signal wins"
+
+const turnRule = "signals and messages are received in turn"
+
+const sendRule = "an accepted signal or message is received or dead-lettered"
 
 const flowDeathRule = "only its own failure or a crash dead-letters a workflow's job"
 

@@ -73,6 +73,15 @@ const (
 	OrderRefunded Kind = "order-refunded" // after the effect
 )
 
+// Events of chats, which are workflows that receive signals and messages in a loop. Subject names the chat.
+const (
+	ChatSent     Kind = "chat-sent"     // after the value in Note was accepted
+	ChatReceived Kind = "chat-received" // after the wait with the number Count, from 1, returned the value in Note
+	ChatDead     Kind = "chat-dead"     // after the value in Note was seen to be a dead letter, whose cause is in Err
+	ChatReplied  Kind = "chat-replied"  // after the effect of a step of the version Count
+	ChatOutdated Kind = "chat-outdated" // after a worker of version 1 called the function of a step
+)
+
 // Events of workers.
 const (
 	Start    Kind = "start"    // after the handler was called
