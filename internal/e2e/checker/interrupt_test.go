@@ -51,7 +51,7 @@ func (w *workload) interruptSingleRun(end func(*process)) {
 // stopHastily replaces a process as in a deploy whose drain deadline passes. The rules treat that like a
 // kill, because the process may have no time to release its rows.
 func (cl *cluster) stopHastily(p *process) {
-	if !p.released && p.ready { // the others do not handle the signal
+	if p.ready { // the others do not handle the signal
 		cl.journal.Record(history.Event{Kind: history.Kill, Process: p.id})
 		_ = p.Signal(syscall.SIGUSR2) // it may have crashed
 		_ = p.Wait()

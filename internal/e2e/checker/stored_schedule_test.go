@@ -81,7 +81,7 @@ func (w *workload) checkStoredRuns() {
 	}
 	require.Equal(w.t, want, instants, "a stored schedule enqueues each instant once")
 	require.Zero(w.t, stored.Skipped, "a stored schedule counts no enqueued instant as skipped")
-	if stored.LastJob.ID == "" { // a process of the release has enqueued it, or a fault has denied the id
+	if stored.LastJob.ID == "" { // a fault has denied the id
 		return
 	}
 	instants, err = w.storedInstants(w.t.Context(), "id = "+stored.LastJob.ID)

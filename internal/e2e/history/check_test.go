@@ -154,8 +154,6 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Interrupted = true
 		case "single":
 			e.Message.AttemptLimit = 1
-		case "released":
-			e.Released = true
 		case "cut-short":
 			e.Note = settle.ErrInterrupted.Error()
 		case "paused":
@@ -232,7 +230,6 @@ var doctored = []struct {
 	},
 	{oneStartRule, "only prefetched", Model{OneStartInDrain: true, Broker: true}, "put 1 single; %s kill; down; dead 1 cut-short", "start 1;", ""},
 	{oneStartRule, "redrive", Model{OneStart: true}, "put 1 single; start 1; kill; down; %s run 1 p=2", "dead 1 cut-short; redrive 1;", ""},
-	{oneStartRule, "last release", Model{OneStart: true}, "up p=2 %s; put 1 single; start 1; kill; down; run 1 p=2", "released", ""},
 	{oneStartRule, "no interruption", Model{OneStart: true}, "put 1 single; %s; down; dead 1 cut-short", "kill", "stop"},
 	{oneStartRule, "higher limit", Model{OneStart: true}, "put 1 %s; start 1; kill; down; dead 1 cut-short", "single", ""},
 	{"retries are bounded", "not counted", Model{}, "put 1; run 1 o=retry; run 1 a=%s", "2", "1"},
@@ -242,7 +239,6 @@ var doctored = []struct {
 	{"no delivery is early", "delayed message", Model{}, "put 1 1s; wait %s; run 1", "1s", "900ms"},
 	{"no delivery is early", "panic", Model{}, "put 1; run 1 o=panic 1s; wait %s; run 1 a=2", "1s", "1ms"},
 	{"no delivery is early", "delay in the process", Model{Broker: true}, "put 1; run 1 o=snooze 1s; %s; run 1", "early", "info"},
-	{"order holds", "delay in the last release", Model{Order: FIFO}, "up p=2 %s; put 1 key=k; put 2 key=k; run 1 p=2 o=retry-after; run 2; run 1 a=2", "released", ""},
 	{"order holds", "unknown type", Model{Order: FIFO}, "put 1 key=k; put 2 key=%s; refuse 1; run 2; run 1", "other", "k"},
 	{"order holds", "snooze", Model{Order: FIFO}, "put 1 key=k; put 2 key=k; run 1 o=snooze; %s", "run 1; run 2", "run 2; run 1"},
 	{"order holds", "handover", Model{Order: HandoverOrder}, "put 1 key=k; put 2 key=k; %s; down; run 2 p=2; run 1 p=2", "kill", "stop"},
@@ -269,7 +265,6 @@ var doctored = []struct {
 	{"a pause holds", "late start", Model{}, "put 1; limit paused; rounds %s; run 1", "24", "25"},
 	{"no further job of a paused key starts", "late start", Model{}, "put 1 key=a; limit paused-key=a; rounds %s; run 1", "24", "25"},
 	{"no further job of a paused key starts", "other key", Model{}, "put 1 key=%s; limit paused-key=a; rounds 25; run 1", "b", "a"},
-	{"no further job of a paused key starts", "last release", Model{}, "limit paused-key=a; up p=2 %s; put 1 key=a; run 1 p=2", "released", ""},
 	{"ready work is not starved", "paused key", Model{}, "put 1 key=%s; limit paused-key=a; rounds 200; limit; run 1", "a", "b"},
 	{"ready work is not starved", "stall", Model{}, "put 1; rounds %s; run 1", "99", "101"},
 	{"ready work is not starved", "effect seen late", Model{Effects: TxEffects}, "put 1; %s; effect 1", "run 1; rounds 200", "rounds 200; run 1"},

@@ -58,7 +58,6 @@ type process struct {
 	running  int  // handlers that have not returned
 	ticking  bool // rounds wait for it
 	finished bool // it has ticked in the current round
-	released bool // it runs the last release
 }
 
 // fault is the time in which a process died or connections failed.
@@ -99,7 +98,6 @@ func (h *History) Append(e Event) {
 	switch e.Kind {
 	case Up:
 		p.up = at
-		p.released = e.Released
 		p.ticking = true
 	case Stop:
 		p.ticking = false

@@ -59,11 +59,11 @@ func checkPause(h *History, report report) {
 	}
 }
 
-// checkKeyPause exempts the processes of the last release, which do not know such pauses.
+// checkKeyPause finds a job that starts while its key is paused.
 func checkKeyPause(h *History, report report) {
 	for _, r := range h.runs {
 		allows := func(l Limit) bool { return !l.pausesKey(r.Key) }
-		if !r.process.released && !slices.ContainsFunc(h.inForce(r.start, r.start), allows) {
+		if !slices.ContainsFunc(h.inForce(r.start, r.start), allows) {
 			report(append(h.changesBefore(r.start), r.start), "message %d started while its key %q was paused", r.id, r.Key)
 		}
 	}

@@ -28,7 +28,7 @@ func checkOneStart(h *History, report report) {
 			snoozed := h.outcome(before) == Snooze || h.stoppedBetweenSteps(before)
 			// A stalled process can start its delivery after a redrive.
 			stalled := h.first(m, Redrive) < r.start && (h.fenced(before) || h.fenced(r))
-			if !snoozed && !stalled && h.lifeStart(m, r.start) < before.start && !h.takenByRelease(m, r.start) {
+			if !snoozed && !stalled && h.lifeStart(m, r.start) < before.start {
 				report(h.story(m, r.start), "message %d started twice with an attempt limit of 1", m.id)
 			}
 		}
@@ -45,7 +45,7 @@ func (h *History) checkOneStartInDrain(m *message, report report) {
 	}
 	for i, r := range m.runs {
 		switch settled := h.event(r.settled); {
-		case r.process.released, h.outcome(r) == Snooze:
+		case h.outcome(r) == Snooze:
 		case settled.Outcome == Release:
 			report(h.story(m, r.settled), "message %d was released after its only start", m.id)
 		case settled.Outcome == DeadLetter && settled.Err == "" && i+1 < len(m.runs):
@@ -75,12 +75,4 @@ func (h *History) mayBeInterrupted(m *message, at int) bool {
 // stoppedBetweenSteps reports whether a router snoozed a run that was cancelled before its next step.
 func (h *History) stoppedBetweenSteps(r *run) bool {
 	return h.event(r.returned).Interrupted && h.outcome(r) == Retry && h.event(r.settled).Outcome == Snooze
-}
-
-// takenByRelease reports whether a process of the last release has had m up to a position.
-func (h *History) takenByRelease(m *message, at int) bool {
-	return slices.ContainsFunc(m.eventsUntil(at), func(i int) bool {
-		e := &h.Events[i]
-		return (e.Kind == Start || e.Kind == Refuse || e.Kind == Settled) && h.processes[e.Process].released
-	})
 }

@@ -81,8 +81,8 @@ func (h *History) keepsPosition(m *message, at int) bool {
 			return true
 		case h.Order < FIFO:
 			return e.Kind == Return || e.Kind == Refuse || e.Kind == Settled && (e.Err != "" || e.Outcome == Retry)
-		default: // the last release moves a row of a queue table behind later ones
-			return !h.Broker && h.processes[e.Process].released && e.Kind == Return && (e.Outcome == RetryAfter || e.Outcome == Snooze)
+		default:
+			return false
 		}
 	})
 }
