@@ -107,7 +107,7 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 		err = s.store(x, v.Change)
 	}
 	switch {
-	case errors.Is(v.Fatal, steplog.ErrNewerFormat), errors.Is(v.Fatal, errNewerVersion):
+	case errors.Is(v.Fatal, steplog.ErrNewerFormat), errors.As(v.Fatal, new(*newerVersionError)):
 		return x.router.unknown.awaitNewerWorker(x.delivery, x.router.UnknownGrace, v.Fatal)
 	case v.Fatal != nil:
 		return settle.DeadLetter(v.Fatal)

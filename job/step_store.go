@@ -44,7 +44,7 @@ func (s *stepper) load(ctx context.Context) error {
 		stored.Log.Begin(s.queue.Seed(), version)
 	}
 	if stored.Log.Version > version {
-		err := fmt.Errorf("%w: the job has version %d, but this worker has version %d", errNewerVersion, stored.Log.Version, version)
+		err := &newerVersionError{job: stored.Log.Version, worker: version, revision: stored.Log.Revision}
 		s.Abort(err)
 		return err
 	}

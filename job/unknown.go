@@ -63,7 +63,7 @@ type unknownJob struct {
 func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.Outcome {
 	d.SetJobPolicy(&unknownMarker)
 	grace = max(cmp.Or(grace, defaultGrace), 0)
-	snooze, waits := u.snooze(d, grace, "the worker has no handler for the job's type", func() {
+	snooze, waits := u.snooze(d, jobKey(d, ""), grace, "the worker has no handler for the job's type", func() {
 		d.Logger().Warn("unknown job type: snoozing its jobs", "grace", grace,
 			"hint", "expected during a rolling deploy; otherwise register a handler for the type")
 	})
@@ -79,7 +79,11 @@ func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.O
 // awaitNewerWorker is like outcome for a job that only a worker with newer code can continue.
 func (u *unknownTypes) awaitNewerWorker(d *settle.Delivery, grace time.Duration, cause error) settle.Outcome {
 	grace = max(cmp.Or(grace, defaultGrace), 0)
-	snooze, waits := u.snooze(d, grace, cause.Error(), func() {
+	revision := ""
+	if newer, ok := errors.AsType[*newerVersionError](cause); ok {
+		revision = newer.revision
+	}
+	snooze, waits := u.snooze(d, jobKey(d, revision), grace, cause.Error(), func() {
 		d.Logger().Warn("job needs a newer worker: snoozing it", "error", cause, "grace", grace, "hint", "expected during a rolling deploy")
 	})
 	if waits {
@@ -89,12 +93,12 @@ func (u *unknownTypes) awaitNewerWorker(d *settle.Delivery, grace time.Duration,
 }
 
 // snooze returns the snooze of a job whose grace lasts, with why as its note. It calls warn at the first job of a type.
-func (u *unknownTypes) snooze(d *settle.Delivery, grace time.Duration, why string, warn func()) (_ settle.Outcome, lasts bool) {
+func (u *unknownTypes) snooze(d *settle.Delivery, key uint64, grace time.Duration, why string, warn func()) (_ settle.Outcome, lasts bool) {
 	if grace == 0 {
 		return settle.Outcome{}, false
 	}
 	snooze := settle.Snooze(min(grace/10, longestSnooze))
-	over, first := u.see(d, grace, snooze.Delay())
+	over, first := u.see(d, key, grace, snooze.Delay())
 	if first {
 		warn()
 	}
@@ -106,10 +110,9 @@ func (u *unknownTypes) snooze(d *settle.Delivery, grace time.Duration, why strin
 
 // see records a delivery. It reports whether the job's grace is over, and whether this is the first
 // delivery of its type. After a long gap, a type or a job is new again.
-func (u *unknownTypes) see(d *settle.Delivery, grace, snooze time.Duration) (over, first bool) {
+func (u *unknownTypes) see(d *settle.Delivery, key uint64, grace, snooze time.Duration) (over, first bool) {
 	now := time.Now()
 	gap := max(grace, time.Minute)
-	key := jobKey(d)
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.jobs == nil {
@@ -149,13 +152,13 @@ func (u *unknownTypes) see(d *settle.Delivery, grace, snooze time.Duration) (ove
 	return over, first
 }
 
-// jobKey identifies a job. It includes the attempt, so the grace begins again after a worker that
-// has the handler has tried the job.
-func jobKey(d *settle.Delivery) uint64 {
+// jobKey identifies a job. It includes the attempt and the revision of the job's steps, if known, so the grace
+// begins again after a worker that has the handler has tried or advanced the job.
+func jobKey(d *settle.Delivery, revision string) uint64 {
 	type identity struct {
-		typ, id, key string
-		attempt      int
-		body         uint64
+		typ, id, key, revision string
+		attempt                int
+		body                   uint64
 	}
-	return maphash.Comparable(jobSeed, identity{d.Type, d.ID, d.Key, d.Attempt, maphash.Bytes(jobSeed, d.Body)})
+	return maphash.Comparable(jobSeed, identity{d.Type, d.ID, d.Key, revision, d.Attempt, maphash.Bytes(jobSeed, d.Body)})
 }

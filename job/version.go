@@ -3,20 +3,27 @@ package job
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/workflow"
 )
 
-var errNewerVersion = errors.New("a worker with a newer version of its type has begun the job")
+// newerVersionError reports that a job has a higher version than this worker's type.
+type newerVersionError struct {
+	job, worker int
+	revision    string // of the job's steps
+}
+
+func (e *newerVersionError) Error() string {
+	return fmt.Sprintf("a worker with a newer version of its type has begun the job: the job has version %d, but this worker has version %d", e.job, e.worker)
+}
 
 // Version declares the version of a type's handler, which is 1 by default. Raise it when you change the handler's
 // steps, and keep the old steps in a branch on [VersionOf] until their jobs have finished.
 //
 // A job keeps the version of the worker that makes its first step, wait or call of VersionOf. A worker with a lower
-// version snoozes the job, and dead-letters it after [Router].UnknownGrace.
+// version snoozes the job, and dead-letters it once it has made no progress for [Router].UnknownGrace.
 func Version(n int) Setting { return func(p *policy) { p.version = &n } }
 
 func (p *policy) declaredVersion() int { return *cmp.Or(p.version, new(1)) }
