@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -36,16 +38,19 @@ type keyedFlows struct {
 
 // eachKeyedFlows is like eachFlows. Its consumers sweep the holds of keys about once a second.
 func eachKeyedFlows(t *testing.T, test func(*testing.T, keyedFlows)) {
-	const poll = 10 * time.Millisecond
+	const poll, wrapped = 10 * time.Millisecond, "wrapped"
 	t.Parallel()
-	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB, wrapped} {
 		t.Run(kind, func(t *testing.T) {
+			if kind == sqltest.MariaDB || kind == wrapped {
+				services.Extended(t)
+			}
 			t.Parallel()
 			var f keyedFlows
 			f.inTx = func(work func(engine.TxPublisher) error) error {
 				return f.db.Transact(t.Context(), f.db.DB, func(tx engine.Execer) error { return work(f.main.PublisherIn(tx)) })
 			}
-			switch address := sqltest.NewDatabase(t, kind); kind {
+			switch address := sqltest.NewDatabase(t, strings.Replace(kind, wrapped, sqltest.MySQL, 1)); kind {
 			case sqltest.SQLite:
 				db, err := sqlite.Open(address, sqlite.Options{Poll: poll})
 				require.NoError(t, err)
@@ -57,7 +62,14 @@ func eachKeyedFlows(t *testing.T, test func(*testing.T, keyedFlows)) {
 				t.Cleanup(func() { assert.NoError(t, db.Close()) })
 				f.flows = newFlows(t, db, app.Config{})
 			default:
-				db, err := mysql.Open(address, mysql.Options{Poll: poll})
+				open := mysql.Open
+				if kind == wrapped {
+					pool, err := sql.Open("mysql", address)
+					require.NoError(t, err)
+					t.Cleanup(func() { assert.NoError(t, pool.Close()) })
+					open = func(_ string, o mysql.Options) (*mysql.DB, error) { return mysql.Wrap(pool, o) }
+				}
+				db, err := open(address, mysql.Options{Poll: poll})
 				require.NoError(t, err)
 				t.Cleanup(func() { assert.NoError(t, db.Close()) })
 				f.flows = newFlows(t, db, app.Config{})
@@ -200,7 +212,18 @@ func TestUniqueWhileKept_EndsWithTheRow(t *testing.T) {
 		second := f.enqueueKept("purged", nil)
 		assert.NotEqual(t, purged, second)
 
-		// Consumers delete the stale hold and, like those of earlier releases, the expired one.
+		// These stale holds fill several pages of a sweep.
+		farFuture := "'2200-01-01 00:00:00'"
+		if f.db.OneWriter {
+			farFuture = fmt.Sprint(time.Now().Add(days).UnixMicro())
+		}
+		var stale []string
+		for n := range 1100 {
+			stale = append(stale, fmt.Sprintf(`('main/unique', 'null', 'settle-kept:%03x', %s, '{"x-settle-hold":"a","x-settle-holder":"%s"}')`, 3*n, farFuture, purged))
+		}
+		sqltest.Exec(t, f.db, "INSERT INTO jobs (queue, payload, unique_key, retry_after, headers) VALUES "+strings.Join(stale, ", "))
+
+		// Consumers delete the stale holds and, like those of earlier releases, the expired one.
 		sqltest.Eventually(t, f.db, int64(4), keptHolds)
 		sqltest.Eventually(t, f.db, int64(0), fmt.Sprintf(holdsOf, flow.UniqueKey("timed")))
 		f.keeps(live, "live")
