@@ -21,7 +21,7 @@ type button struct {
 var (
 	runNow = &button{
 		kind: action.RunNow, Verb: "Run now", Ask: "Run %s now", Noun: "job", Did: "set to run now",
-		Effect: "The jobs become ready immediately, and run when a worker is free.",
+		Effect: "The jobs become due immediately, and run when a worker is free.",
 	}
 	runAgain = &button{
 		kind: action.RunAgain, Verb: "Run again", Ask: "Run %s again", Noun: "job", Did: "enqueued again",
@@ -33,7 +33,11 @@ var (
 	}
 	cancelJobs = &button{
 		kind: action.Cancel, Verb: "Cancel", Ask: "Cancel %s", Noun: "job", Did: "cancelled",
-		Effect: "Cancelled jobs never run again unless you resume each one, and a running handler's context is cancelled.",
+		Effect: "Cancelled jobs never run again unless you resume them or choose Run again. A running handler's context is cancelled.",
+	}
+	deleteJobs = &button{
+		kind: action.Erase, Verb: "Delete", Ask: "Delete %s", Noun: "job", Did: "deleted",
+		Effect: "The jobs are deleted permanently, with their results, steps and signals. This cannot be undone.",
 	}
 	redrive = &button{
 		kind: action.Redrive, Verb: "Redrive", Ask: "Redrive %s", Noun: "dead letter", Did: "redriven",
@@ -76,7 +80,7 @@ func (q queue) actions(state string) (all []*button) {
 	case sqlq.JobWaiting, sqlq.JobScheduled, sqlq.JobRetrying:
 		all = append(all, runNow)
 	case sqlq.JobCompleted:
-		return []*button{runAgain}
+		return []*button{runAgain, deleteJobs}
 	}
 	if q.jobs.Table().Priority != "" && state != string(sqlq.JobRunning) {
 		all = append(all, setPriority)

@@ -52,11 +52,14 @@ func eachActionDB(t *testing.T, test func(*testing.T, *actionDB)) {
 	}
 }
 
-func newActionDB(t *testing.T, kind string) *actionDB {
-	var db interface {
-		Database() *engine.Database
-		Close() error
-	}
+// openedDB is a database of any kind.
+type openedDB interface {
+	Database() *engine.Database
+	Close() error
+}
+
+// openDatabase returns an empty database, which is closed when the test ends.
+func openDatabase(t *testing.T, kind string) (db openedDB) {
 	var err error
 	switch address := sqltest.NewDatabase(t, kind); kind {
 	case sqltest.SQLite:
@@ -68,6 +71,11 @@ func newActionDB(t *testing.T, kind string) *actionDB {
 	}
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	return db
+}
+
+func newActionDB(t *testing.T, kind string) *actionDB {
+	db := openDatabase(t, kind)
 	d := &actionDB{t: t, db: db.Database(), control: control.New(db, control.Options{})}
 	d.orders = sqltest.Create(t, d.db, sqlq.Jobs("jobs", "orders"))
 	d.source = d.orders.Name()

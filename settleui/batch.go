@@ -122,7 +122,7 @@ func (v visibility) newMemberRow(m *batch.Member, link string) memberRow {
 	r.Address = link
 	r.Status = cmp.Or(string(m.Final), string(m.Status))
 	if m.State == sqlq.StateReady || m.State == sqlq.StateDelayed {
-		r.Due = m.Due
+		r.Due = jobtree.ChildTime(m)
 	}
 	return r
 }

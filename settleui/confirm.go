@@ -33,11 +33,12 @@ type confirmation struct {
 	Button      string
 	Count       int
 	Note        string
-	Waiting     string // the address that confirms the action for all waiting states, or empty
-	MayMove     bool   // the form names no jobs, so it misses those that move to another state
-	Running     string // the address of the matching jobs that a cancel leaves because they run, or empty
-	Risk        error  // why the action could lose data, or nil
-	Shared      string // the warning that a redrive moves the dead letters of other queues too
+	Warnings    []string // about the workflows of the jobs
+	Waiting     string   // the address that confirms the action for all waiting states, or empty
+	MayMove     bool     // the form names no jobs, so it misses those that move to another state
+	Running     string   // the address of the matching jobs that a cancel leaves because they run, or empty
+	Risk        error    // why the action could lose data, or nil
+	Shared      string   // the warning that a redrive moves the dead letters of other queues too
 }
 
 // ask redirects a submitted selection to its confirmation, which can then be reloaded safely.
@@ -146,6 +147,7 @@ func (h *handler) plan(request context.Context, q queue, at address, t ticket, c
 	h.showSample(ctx, q, at, plan, c)
 	c.describeSelection(q, at, plan)
 	c.word(ctx, q, at, plan)
+	c.Warnings = plan.Warnings(ctx, action.TableOfDeadLetters(q.jobs, q.deadLetter))
 	return nil
 }
 
@@ -159,9 +161,7 @@ func (h *handler) showSample(ctx context.Context, q queue, at address, plan *act
 		return
 	}
 	c.TimeTitle = timeTitle(at.State)
-	for i := range plan.Jobs {
-		c.Rows = append(c.Rows, h.sees.jobRow(at, &plan.Jobs[i].Job))
-	}
+	c.Rows = h.jobRows(ctx, q, at, jobsOf(plan.Jobs))
 	for _, l := range plan.Letters {
 		c.Rows = append(c.Rows, h.sees.letterRow(at, l))
 	}

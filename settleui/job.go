@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -67,7 +68,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 	view.Record = h.sees.newRecord(&j, view.Tree.steps)
 	view.describe(at, string(j.Status), &j.Message, j.Cause)
 	view.time("Enqueued", j.Published)
-	view.time("Due", j.Due)
+	view.time("Due", waiting.DueTime(&j))
 	view.time("Lease ends", j.LeasedUntil)
 	view.time("Expires", j.Expires)
 	view.time("Finished", j.Processed)

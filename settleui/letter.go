@@ -33,6 +33,8 @@ type letter struct {
 	Before string
 	// Confirm is the address that confirms a redrive. It is empty unless the redrive could lose data.
 	Confirm string
+	// Deletion has the warnings about the workflow of a job that is deleted.
+	Deletion []string
 }
 
 // editor is the page that edits the body of a dead letter.
@@ -113,6 +115,11 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 			view.Batches = h.batchFacts(q, j)
 			view.Tree = h.newTree(r.Context(), q, j, view.MayChange)
 			view.Record = h.sees.newRecord(j, view.Tree.steps)
+			if view.MayChange && (j.Batch != "" || len(j.Steps) > 0) {
+				ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+				defer cancel()
+				view.Deletion = action.Warnings(ctx, action.TableOfDeadLetters(q.jobs, q.deadLetter), action.Delete, []string{j.ID})
+			}
 		}
 		if readOnly == nil && h.sees.All {
 			at.Edit = true

@@ -52,7 +52,7 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 	if at.isDead() {
 		next, view.Err = h.searchLetters(ctx, q, &view)
 	} else {
-		next, view.Err = searchJobs(ctx, q, &view)
+		next, view.Err = h.searchJobs(ctx, q, &view)
 	}
 	wait()
 	view.limits.apply(q, view.Rows)
@@ -112,11 +112,9 @@ func unknownState(state string) error {
 	return inputError{fmt.Errorf("unknown state %q: use one of %v", cut(state, excerptSize), sqlq.JobStates())}
 }
 
-func searchJobs(ctx context.Context, q queue, view *list) (next string, err error) {
+func (h *handler) searchJobs(ctx context.Context, q queue, view *list) (next string, err error) {
 	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: view.At.jobFilter(), After: view.At.After, Limit: listSize, Preview: previewSize})
-	for i := range page.Jobs {
-		view.Rows = append(view.Rows, view.Sees.jobRow(view.At, &page.Jobs[i]))
-	}
+	view.Rows = h.jobRows(ctx, q, view.At, page.Jobs)
 	view.Scanned = page.Scanned
 	view.MissingIndex = page.MissingIndex
 	view.Similar = view.At.similar(page.SimilarPaths)

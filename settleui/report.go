@@ -94,7 +94,7 @@ func (w *work) report() report {
 		r.Refusals = []refusal{{action.ErrMoved.Error(), t.Missing}}
 	}
 	for _, e := range t.Refusals {
-		why := refusalText(e)
+		why := refusalText(w.action, e)
 		i := slices.IndexFunc(r.Refusals, func(known refusal) bool { return known.Why == why })
 		if i < 0 {
 			i = len(r.Refusals)
@@ -130,10 +130,14 @@ func nameLetters(letters []action.Refusal) string {
 }
 
 // refusalText words the usual reasons without the job's id, so that a report can count them.
-func refusalText(e action.Refusal) string {
+func refusalText(b *button, e action.Refusal) string {
 	switch {
 	case !e.Skipped, errors.Is(e.Err, action.ErrMoved):
 		return e.Err.Error()
+	case b == deleteJobs && errors.Is(e.Err, sqlq.ErrNotFound):
+		return "the job had already been deleted"
+	case b == deleteJobs && errors.Is(e.Err, sqlq.ErrInFlight):
+		return "the job is locked, or one of its descendants is running"
 	case errors.Is(e.Err, sqlq.ErrNotFound):
 		return "the job had already finished or was cancelled"
 	case errors.Is(e.Err, sqlq.ErrInFlight):
@@ -171,7 +175,7 @@ func parseSummary(text string) *report {
 	expired, expiredErr := strconv.Atoi(fields[5])
 	done, doneErr := strconv.Atoi(fields[2])
 	refused, refusedErr := strconv.Atoi(fields[3])
-	for _, a := range []*button{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
+	for _, a := range []*button{runNow, runAgain, setPriority, cancelJobs, deleteJobs, redrive, deleteLetters} {
 		if a.Do() == fields[1] && cmp.Or(doneErr, refusedErr, expiredErr, unfinishedErr, readableErr, unknownErr) == nil {
 			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired, Unfinished: unfinished, Readable: readable, Unknown: unknown}
 			if fields[4] == "true" {

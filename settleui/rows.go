@@ -2,6 +2,7 @@ package settleui
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"strings"
 	"time"
@@ -9,6 +10,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ops/action"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -105,6 +108,29 @@ func (v visibility) newRow(at address, m *settle.Message, cause string) row {
 // fitsFilter reports whether a link can carry the value.
 func fitsFilter(value string) bool {
 	return value != "" && len(value) <= previewSize && utf8.ValidString(value)
+}
+
+// jobRows describes a page of jobs from the table of q.
+func (h *handler) jobRows(ctx context.Context, q queue, at address, jobs []sqlq.Job) (rows []row) {
+	h.setDueTimes(ctx, q, jobs)
+	for i := range jobs {
+		rows = append(rows, h.sees.jobRow(at, &jobs[i]))
+	}
+	return rows
+}
+
+// setDueTimes calls [waiting.SetDueTimes]. After a failure, the jobs are still worth listing.
+func (h *handler) setDueTimes(ctx context.Context, q queue, jobs []sqlq.Job) {
+	if err := waiting.SetDueTimes(ctx, q.jobs, jobs); err != nil {
+		h.logger().WarnContext(ctx, "web UI cannot read the waits of listed jobs", "error", err)
+	}
+}
+
+func jobsOf(listed []action.Job) (jobs []sqlq.Job) {
+	for _, j := range listed {
+		jobs = append(jobs, j.Job)
+	}
+	return jobs
 }
 
 func (v visibility) jobRow(at address, j *sqlq.Job) row {

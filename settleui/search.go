@@ -247,9 +247,7 @@ func (h *handler) findMatches(ctx context.Context, q queue, at address, n int, l
 		m.missingIndex = page.MissingIndex
 		m.similarPaths = page.SimilarPaths
 	}
-	for i := range page.Jobs {
-		m.Rows = append(m.Rows, h.sees.jobRow(at, &page.Jobs[i]))
-	}
+	m.Rows = append(m.Rows, h.jobRows(ctx, q, at, page.Jobs)...)
 	limits.apply(q, m.Rows)
 	return m
 }

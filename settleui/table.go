@@ -185,12 +185,13 @@ func parseInputTime(text string) (time.Time, error) {
 // tableRows describes jobs of the list at. Each row links to the job's own queue.
 func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, jobs []action.Job) (rows []row) {
 	limits := h.attemptLimits(ctx)
-	for _, j := range jobs {
+	rows = h.jobRows(ctx, m.table, at, jobsOf(jobs))
+	for i, j := range jobs {
 		q := m.queue(j.Queue, j.Group)
 		if _, hasName := action.QueueByName(j.Group); !hasName && q.sub == nil {
 			q = m.queue(j.Group, j.Group) // the page of its queue may show another dead-letter group
 		}
-		r := h.sees.jobRow(at, &j.Job)
+		r := &rows[i]
 		r.Address = address{Source: q.Key, Job: j.ID}.String()
 		r.Queue = cut(j.Queue, excerptSize)
 		r.QueueList = at.inQueue(q).String()
@@ -205,7 +206,6 @@ func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, job
 			r.Queue = cut(j.Group, excerptSize)
 			r.QueueList = ""
 		}
-		rows = append(rows, r)
 	}
 	return rows
 }

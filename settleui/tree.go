@@ -27,7 +27,9 @@ type tree struct {
 	Form   string // the address that takes the forms
 	Ticket ticket
 	Resume bool
-	Signal *jobtree.Signal // the initial values of the form; nil if there is no form
+	// Resumption says what a resume or a redrive does to the job's steps and children.
+	Resumption []string
+	Signal     *jobtree.Signal // the initial values of the form; nil if there is no form
 }
 
 type wait struct {
@@ -77,7 +79,13 @@ func (h *handler) newTree(ctx context.Context, q queue, j *sqlq.Job, mayChange b
 	if read.Unnoticed != nil {
 		t.Unnoticed = read.Unnoticed.Text()
 	}
-	t.Resume = mayChange && jobtree.CanResume(j)
+	if mayChange && jobtree.CanResume(j) {
+		hasSteps := len(j.Steps) > 0
+		t.Resume = hasSteps || j.Status != sqlq.JobDead // a plain dead letter is redriven
+		if hasSteps {
+			t.Resumption = append([]string{"The job keeps its finished steps, and its sleeps and deadlines."}, r.ResumeEffects(ctx, j)...)
+		}
+	}
 	if mayChange && h.sees.signals() && len(j.Steps) > 0 && jobtree.CanReceive(j) { // a job without steps is rarely a workflow
 		t.Signal = new(jobtree.Signal)
 	}

@@ -66,6 +66,9 @@ func (s *shell) carryOut(ctx context.Context, sel selection, c change, subject s
 		}
 		if review != nil {
 			s.noteSelection(sel, &plan.Causes)
+			for _, text := range plan.Warnings(ctx, sel.deadIn) {
+				s.note("warning: %s", text)
+			}
 		}
 		if err := s.confirm(fmt.Sprintf("%s: %s?", subject, fmt.Sprintf(c.question, c.objects(plan.Count)))); err != nil {
 			return r, err

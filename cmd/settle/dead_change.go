@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/internal/ops/jobtree"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
@@ -69,6 +70,9 @@ func (s *shell) changeDead(ctx context.Context, sel selection, names deadNames, 
 	}
 	if err != nil {
 		return err
+	}
+	if t, ok := d.server.(*sqlBackend); ok && t.loaded && !strings.HasPrefix(d.dlq, outboxPrefix) {
+		d.deadIn = action.TableOfDeadLetters(engine.NewQueue(t.db, t.table), d.dlq)
 	}
 	r, err := s.carryOut(ctx, d.selection, c, d.name, s.progressTotal(ctx, d))
 	if r.Done+r.Failed+r.Unknown+r.Expired == 0 {

@@ -264,7 +264,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		found = true
 		out.rows = append(out.rows, table.Row{
 			shownName(queue), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
-			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow),
+			formatTime(cmp.Or(job.Processed, waiting.DueTime(job))), line(progressText(job.Progress), narrow),
 			line(waiting.Join(reasons(q, *job)), causeWidth), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
 		return nil
@@ -392,6 +392,11 @@ func (s *shell) listJobs(ctx context.Context, queues []*jobQueue, sel selection,
 		}
 		if full && (len(page.Jobs) > 0 || page.Next != "") {
 			return q.prefix, nil
+		}
+		if !query.Record {
+			if err := waiting.SetDueTimes(ctx, q.Browser, page.Jobs); err != nil {
+				return "", err
+			}
 		}
 		for i := range page.Jobs {
 			if err := visit(from[i], &page.Jobs[i]); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ops/jobtree"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -98,7 +99,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		{"last error", job.Cause},
 		{"cause id", cause},
 		{"enqueued", formatTime(job.Published)},
-		{due, formatTime(job.Due)},
+		{due, formatTime(waiting.DueTime(&job))},
 		{"leased until", formatTime(job.LeasedUntil)},
 		{"completed", formatTime(job.Processed)},
 		{"expires", formatTime(job.Expires)},

@@ -127,7 +127,7 @@ func parentText(p *jobtree.Parent) string {
 func (s *shell) childrenText(t *jobTree) string {
 	var out strings.Builder
 	if t.CallsOmitted > 0 {
-		fmt.Fprintf(&out, "\n(%s of children omitted; -json prints their batches)\n", count(t.CallsOmitted, "earlier call", "earlier calls"))
+		fmt.Fprintf(&out, "\n(%s of children omitted; -json prints their batches)\n", count(t.CallsOmitted, "other call", "other calls"))
 	}
 	for _, call := range t.Calls {
 		fmt.Fprintf(&out, "\nchildren of %s: %s (batch %s)\n", line(call.Name, wide), call.Progress(), line(call.Batch, wide))

@@ -112,6 +112,10 @@ func (s *shell) jobsResume(ctx context.Context, cmd *cli.Command) error {
 		r.Refusals = append(r.Refusals, action.Refusal{ID: id, Err: err, Skipped: true})
 		return nil
 	}
+	tree, err := q.treeReader(ctx)
+	if err != nil {
+		return err
+	}
 	var ids, batches []string
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(args[1:]))) {
 		job, err := q.Job(ctx, id, q.deadLetter)
@@ -119,6 +123,9 @@ func (s *shell) jobsResume(ctx context.Context, cmd *cli.Command) error {
 		case err != nil:
 		case jobtree.CanResume(&job):
 			ids = append(ids, id)
+			for _, text := range tree.ResumeEffects(ctx, &job) {
+				s.note("job %s: %s", job.ID, text)
+			}
 			if job.Batch != "" {
 				batches = append(batches, job.Batch)
 			}

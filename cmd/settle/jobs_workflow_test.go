@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -34,6 +35,13 @@ func TestWorkflow_IsShownResumedAndSignalled(t *testing.T) {
 
 func testWorkflow(t *testing.T, url string) {
 	run := func(args ...string) callResult { return call(t, "", slices.Concat([]string{"-url", url}, args)...) }
+	// decline returns what a command prints before the user declines its change.
+	decline := func(args ...string) string {
+		var out strings.Builder
+		s := &shell{in: strings.NewReader("n\n"), out: &out, errs: &out, interactive: true}
+		assert.NotZero(t, s.run(t.Context(), slices.Concat([]string{"settle", "-url", url}, args)))
+		return out.String()
+	}
 	await := func(pattern string, args ...string) (out string) {
 		t.Helper()
 		require.EventuallyWithT(t, func(c *assert.CollectT) {
@@ -59,6 +67,9 @@ func testWorkflow(t *testing.T, url string) {
 	docs := a.Queue("docs", 2)
 	a.Router.Use(embed, reviewed)
 	embed.Work(a.Router, func(_ context.Context, page string, _ *settle.Delivery) (string, error) {
+		if page == "slow" {
+			return "", job.Snooze(time.Hour)
+		}
 		if page == "bad" && !fixed.Load() {
 			return "", settle.Permanent(errors.New("unreadable \x1b[2J"))
 		}
@@ -104,7 +115,12 @@ func testWorkflow(t *testing.T, url string) {
 	assert.Equal(t, exitUsage, run("jobs", "resume", "docs", id).code, "it needs confirmation")
 	assert.Equal(t, exitUsage, run("jobs", "resume", "-yes", "docs").code)
 	assert.Equal(t, exitNotFound, run("jobs", "resume", "-yes", "docs", "999").code)
-	assert.Equal(t, "dry run: 1 job would be resumed\n", run("jobs", "resume", "-dry-run", "docs", id).out)
+	dry := run("jobs", "resume", "-dry-run", "docs", id)
+	assert.Equal(t, "dry run: 1 job would be resumed\n", dry.out)
+	assert.Contains(t, dry.errs, "1 child job will run again")
+	assert.Contains(t, decline("dead", "delete", "docs.dead", child), "1 job is a child of the unfinished job "+id)
+	assert.Contains(t, decline("jobs", "delete", "docs", id), "2 descendant jobs are deleted too")
+	assert.Contains(t, decline("jobs", "delete", "-type", "document", "docs"), "2 descendant jobs are deleted too")
 	assert.Equal(t, "1 job resumed\n", run("jobs", "resume", "-yes", "docs", id).out)
 	const waiting = `waits for +signal "reviewed", round "2" until 20`
 	await(waiting, "jobs", "show", "docs", id)
@@ -128,4 +144,12 @@ func testWorkflow(t *testing.T, url string) {
 	assert.Contains(t, signal("-yes", "-round", "2", "-value", `"second"`).out, "nothing was sent")
 	assert.Regexp(t, `reviewed/2 .* received at .*"fine"`, await(`result\n"fine"`, "jobs", "show", "docs", id))
 	assert.Equal(t, exitPartial, signal("-yes", "-value", `"late"`).code)
+
+	// A parent has no due time while it waits for its children.
+	id, err = document.Enqueue(ctx, docs, []string{"slow"})
+	require.NoError(t, err)
+	assert.NotRegexp(t, `(?m)^due |snoozed for`, await(`waits for +the child jobs`, "jobs", "show", "docs", id))
+	assert.NotRegexp(t, `document .*\d\d:\d\d`, await(`document`, "jobs", "list", "-state", "scheduled", "docs"))
+	assert.Contains(t, decline("jobs", "run", "docs", id), "does not end such a wait")
+	assert.Contains(t, decline("jobs", "cancel", "docs", id), "1 unfinished descendant job is cancelled too")
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/internal/ops/display"
 	"github.com/settlemq/settle/internal/ops/jobtree"
+	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -111,7 +112,7 @@ func nextStart(job *sqlq.Job, i int) time.Time {
 	isLast := i == len(job.History)-1
 	switch {
 	case isLast && sqlq.JobWaiting.Includes(job.Status):
-		return job.Due
+		return waiting.DueTime(job)
 	case isLast, job.History[i+1].AfterGap:
 		return time.Time{}
 	}

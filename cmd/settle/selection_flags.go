@@ -31,6 +31,7 @@ type selection struct {
 	given  map[string]string // the values of the filterNames that are set, as typed
 	all    bool              // -all
 	outbox string            // -outbox
+	deadIn sqlq.Browser      // see [action.Plan.Warnings]
 }
 
 // selectionOf parses the flags in filterNames.

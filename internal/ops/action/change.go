@@ -55,7 +55,7 @@ func (k Kind) States() []sqlq.JobState {
 }
 
 // Destroys reports whether the kind cannot be undone.
-func (k Kind) Destroys() bool { return k == Cancel || k == Delete }
+func (k Kind) Destroys() bool { return k == Cancel || k == Delete || k == Erase }
 
 // scan is one search for jobs.
 type scan struct {

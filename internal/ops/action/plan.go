@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -59,8 +58,11 @@ type Plan struct {
 	counted   map[string]time.Time // when each of DeadLetters failed, by ID; nil without a Review
 	tables    []*Plan              // the plans for Table.DeadTables
 	// erase deletes the jobs of an Erase by a filter. It is nil for other plans.
-	erase   func(context.Context, func(sqlq.JobResult)) (sqlq.JobResult, error)
-	applied atomic.Bool
+	erase  func(context.Context, func(sqlq.JobResult)) (sqlq.JobResult, error)
+	erased []string // the IDs of those jobs
+	// descendants counts the matches that are left to a selected ancestor.
+	descendants int
+	applied     atomic.Bool
 }
 
 // part is the selected rows of one group.
@@ -98,7 +100,7 @@ func (s Selection) Plan(ctx context.Context, c Change, review *Review) (*Plan, e
 	switch {
 	case err != nil:
 		err = fmt.Errorf("nothing was changed: %w", err)
-	case c.Kind == Erase && s.DeadLetters == nil:
+	case c.Kind == Erase && s.DeadLetters == nil && !p.isBounded():
 		err = p.findErased(ctx)
 	case s.isDead() && c.Kind != Redrive && c.Kind != Delete, !s.isDead() && c.Kind == Redrive:
 		err = fmt.Errorf("the action %q does not apply to this selection: %w", c.Kind, errors.ErrUnsupported)
@@ -133,15 +135,12 @@ func (e *AmbiguousIDError) Error() string {
 // checkID returns an [AmbiguousIDError] for the rows of the plan, unless the user has picked them.
 func (p *Plan) checkID() error {
 	s := p.selection
-	if s.ID == "" || len(s.IDs) > 0 {
+	if s.ID == "" || len(s.IDs) > 0 || p.erase != nil { // the table checks an erasure itself
 		return nil
 	}
 	var selected []string
 	for _, own := range append([]*Plan{p}, p.tables...) {
-		selected = slices.AppendSeq(selected, maps.Keys(own.counted))
-		for _, part := range own.parts {
-			selected = append(selected, part.IDs...)
-		}
+		selected = append(selected, own.rowIDs()...)
 	}
 	if search.IsAmbiguous(s.ID, selected) {
 		return &AmbiguousIDError{s.ID}
@@ -150,6 +149,9 @@ func (p *Plan) checkID() error {
 }
 
 func (p *Plan) isPortable() bool { return p.review != nil && p.review.Portable }
+
+// isBounded reports whether the plan makes [Bounds], or is made from them.
+func (p *Plan) isBounded() bool { return p.isPortable() || p.selection.Within != nil }
 
 // boundAfter returns the earliest value of Until that includes the time t.
 func boundAfter(t time.Time) time.Time {

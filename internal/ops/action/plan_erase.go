@@ -62,7 +62,7 @@ func (p *Plan) findErased(ctx context.Context) error {
 		scope.Queues = t.Queues
 	}
 	source, ok := queue.(Source)
-	if !ok || len(s.IDs) > 0 || s.Within != nil {
+	if !ok || len(s.IDs) > 0 {
 		return fmt.Errorf("the action %q does not apply to this selection: %w", Erase, errors.ErrUnsupported)
 	}
 	plan, err := source.TableJobs().(Eraser).PlanErasure(ctx, s.JobFilter, table, scope)
@@ -77,6 +77,9 @@ func (p *Plan) findErased(ctx context.Context) error {
 	}
 	for _, job := range plan.Jobs {
 		p.Causes.Add(job)
+		if job.ID != "" && !job.InDeadTable {
+			p.erased = append(p.erased, job.ID)
+		}
 		if s.Table != nil {
 			p.Queues = addShare(p.Queues, job.Queue, 1)
 		}

@@ -46,6 +46,11 @@ func (p *Plan) findRows(ctx context.Context) error {
 	if err := find(ctx, s.scans(p.change.Kind)); err != nil {
 		return err
 	}
+	if k := p.change.Kind; k == RunAgain || k == Erase && p.isBounded() {
+		if err := p.leaveDescendants(ctx); err != nil {
+			return err
+		}
+	}
 	if err := f.readCauses(ctx); err != nil {
 		return err
 	}

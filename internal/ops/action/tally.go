@@ -25,6 +25,7 @@ type Failure struct {
 	ID, Type, Cause, Queue string
 	State                  sqlq.JobState
 	At                     time.Time // when it was dead-lettered, or zero
+	InDeadTable            bool      // ID is that of a separate table; only an [ErasurePlan] sets it
 }
 
 // OfJob returns a job of a queue as a Failure.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/workflow"
@@ -41,4 +42,20 @@ func (r Reader) Steps(ctx context.Context, job *sqlq.Job) Steps {
 		return cmp.Compare(cmp.Or(a.Position, math.MaxInt), cmp.Or(b.Position, math.MaxInt))
 	})
 	return s
+}
+
+// StepStatus describes an entry of a job's steps. Unlike Entry.Status, it does not say that an ended job waits.
+func StepStatus(job *sqlq.Job, e steplog.Entry) string {
+	ended := job.Processed
+	if job.Status == sqlq.JobDead {
+		ended = job.Due
+	}
+	switch {
+	case job.Status != sqlq.JobDead && job.Status != sqlq.JobCompleted:
+	case e.IsOpenAwait():
+		return "no signal before the job ended"
+	case e.Kind == steplog.Sleep && e.Until.After(ended):
+		return "the job ended during this sleep, which was to last until " + e.Until.UTC().Format(time.RFC3339)
+	}
+	return e.Status()
 }

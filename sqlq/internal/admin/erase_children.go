@@ -33,8 +33,19 @@ func (e *erasure) findParents(ctx context.Context, tx driver.Execer, rows erased
 	if len(members) == 0 || !e.mayHaveDependents() {
 		return nil
 	}
-	l, d := e.l, e.q.db.Dialect
-	hasBatches, column, err := e.q.inUnfinishedBatch(ctx, tx, l, l)
+	return e.readParents(ctx, tx, members, func(child, parent any, isNeeded bool) {
+		row := rows.find(child)
+		row.parentJob = parent
+		if isNeeded && row.obstacle == nil {
+			row.obstacle = settle.Permanent(neededError(schema.IDText(parent)))
+		}
+	})
+}
+
+// readParents calls visit for each member of a batch that is a child.
+func (j *jobs) readParents(ctx context.Context, tx driver.Execer, members []any, visit func(child, parent any, isNeeded bool)) error {
+	l, d := j.l, j.q.db.Dialect
+	hasBatches, column, err := j.q.inUnfinishedBatch(ctx, tx, l, l)
 	if hasBatches == "" {
 		return err
 	}
@@ -43,7 +54,7 @@ func (e *erasure) findParents(ctx context.Context, tx driver.Execer, rows erased
 	// The table of children exists only if the service has child jobs.
 	hasChildren := false
 	anyChild := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s AND %s > 0", l.Ref(), l.Among("t"), isChild(l, column))
-	err = e.runOn(ctx, tx, driver.Step{ByID: true}, d.First(anyChild, 1), args, func(driver.Rows) error {
+	err = j.runOn(ctx, tx, driver.Step{ByID: true}, d.First(anyChild, 1), args, func(driver.Rows) error {
 		hasChildren = true
 		return nil
 	})
@@ -57,17 +68,13 @@ func (e *erasure) findParents(ctx context.Context, tx driver.Execer, rows erased
 	parents := fmt.Sprintf("SELECT %s, %s, CASE WHEN p.%s IS NULL AND NOT %s THEN 1 ELSE 0 END FROM %s AS t JOIN %s AS c ON c.batch_id = %s JOIN %[5]s AS p ON p.%[8]s = c.job_id WHERE %s",
 		l.Out(schema.RoleID, "t"), l.Out(schema.RoleID, "p"), l.Q(schema.RoleProcessedAt), released, l.Ref(),
 		schema.QuotedName(d, l.Place(), schema.ChildrenTable(l.Name)), column, l.Q(schema.RoleID), l.Among("t"))
-	return e.runOn(ctx, tx, driver.Step{ByID: true}, parents, args, func(found driver.Rows) error {
+	return j.runOn(ctx, tx, driver.Step{ByID: true}, parents, args, func(found driver.Rows) error {
 		var child, parent any
 		var isNeeded int
 		if err := found.Scan(&child, &parent, &isNeeded); err != nil {
 			return err
 		}
-		row := rows.find(child)
-		row.parentJob = parent
-		if isNeeded == 1 && row.obstacle == nil {
-			row.obstacle = settle.Permanent(neededError(schema.IDText(parent)))
-		}
+		visit(child, parent, isNeeded == 1)
 		return nil
 	})
 }

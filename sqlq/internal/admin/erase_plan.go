@@ -33,6 +33,7 @@ func (t TableJobs) PlanErasure(ctx context.Context, f sqlq.JobFilter, table *act
 		part.ids = nil
 		for _, row := range rows {
 			job := action.Failure{ID: schema.IDText(row.ID), Cause: schema.Unmarked(row.cause.String), State: part.stateOf(row), Queue: row.group.String}
+			job.InDeadTable = part.dead
 			if queues, _ := s.queuesOf(part.erasure, row); len(queues) == 1 {
 				job.Queue = queues[0]
 			}

@@ -43,11 +43,11 @@ func (j *jobs) canHold(key string) bool {
 	return schema.StoresHolds(j.l) && j.l.Misfit(schema.RoleUnique, key) == nil
 }
 
-// copyRecords returns the rows that hold some keys, of which there is at least one. It includes those whose
-// hold has ended.
-func (j *jobs) copyRecords(ctx context.Context, keys ...string) (map[string]copyRecord, error) {
+// copyRecords returns the rows that hold some keys of a group, of which there is at least one. It includes those
+// whose hold has ended.
+func (j *jobs) copyRecords(ctx context.Context, group string, keys ...string) (map[string]copyRecord, error) {
 	l := j.l
-	args := schema.Args{"group": schema.HoldGroup(l.GroupValue)}
+	args := schema.Args{"group": schema.HoldGroup(group)}
 	params := make([]string, len(keys))
 	for i, key := range keys {
 		name := "again" + strconv.Itoa(i)
@@ -79,7 +79,7 @@ func (b *bulkChange) dropStale(ctx context.Context, ids []string, copies []settl
 	for i, id := range ids {
 		keys = append(keys, copies[i].Unique.Key, againKey(b.Once, id))
 	}
-	records, err := b.copyRecords(ctx, keys...)
+	records, err := b.copyRecords(ctx, b.l.GroupValue, keys...)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -131,7 +131,7 @@ func (t TableJobs) LastCopy(ctx context.Context, job *sqlq.Job) (time.Time, erro
 	if err != nil || !j.canHold(key) {
 		return time.Time{}, err
 	}
-	records, err := j.copyRecords(ctx, key)
+	records, err := j.copyRecords(ctx, j.l.GroupValue, key)
 	if record, ok := records[key]; ok && err == nil {
 		return timeOf(record.until).Add(-sqlq.RunAgainMemory), nil
 	}
