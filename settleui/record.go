@@ -19,6 +19,7 @@ type jobRecord struct {
 	Steps        []step
 	StepsOmitted int
 	StepsErr     error
+	Version      int // 0 if the job has none yet
 }
 
 // jobProgress is a handler's latest report.
@@ -37,6 +38,7 @@ type attempt struct {
 type step struct {
 	steplog.Entry
 	State, Excerpt string
+	Cause          string // the failure that job.Try has stored
 }
 
 func (v visibility) newRecord(j *sqlq.Job, steps jobtree.Steps) jobRecord {
@@ -57,13 +59,18 @@ func (v visibility) newRecord(j *sqlq.Job, steps jobtree.Steps) jobRecord {
 	first := max(len(steps.Entries)-maxSteps, 0)
 	r.StepsOmitted = steps.Omitted + first
 	r.StepsErr = steps.Err
+	r.Version = steps.Version
 	for _, e := range steps.Entries[first:] {
 		e.Name = cut(e.Name, excerptSize)
 		excerpt := cut(string(display.Unescape(e.Value)), 4*excerptSize)
 		if excerpt != "" && jobtree.IsSignalEntry(e) && !v.signals() {
 			excerpt = hiddenText
 		}
-		r.Steps = append(r.Steps, step{e, jobtree.StepStatus(j, e), excerpt})
+		shown := step{Entry: e, State: cut(jobtree.StepStatus(j, e), causeSize), Excerpt: excerpt}
+		if e.Failure != nil {
+			shown.Cause = v.cause(cut(e.Failure.Text, causeSize))
+		}
+		r.Steps = append(r.Steps, shown)
 	}
 	return r
 }

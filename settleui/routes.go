@@ -224,6 +224,10 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.editLetter(w, r, at)
 		return
 	}
+	if do == doSignal { // so does this
+		h.postSignal(w, r, at)
+		return
+	}
 	q, err := h.findAt(r.Context(), at)
 	switch {
 	case err != nil:
@@ -240,8 +244,8 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		} else {
 			redirect(w, h.cardAddress(q))
 		}
-	case do == doSignal || do == doResumeJob:
-		h.changeJob(w, r, q, at, do)
+	case do == doResumeJob:
+		h.resumeJob(w, r, q, at)
 	case do == "stop":
 		h.serveWork(w, r, q, at, true)
 	case do == "edit":

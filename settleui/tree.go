@@ -15,22 +15,27 @@ import (
 
 // tree is what a job waits for, its children and its parent, with texts that are ready to show.
 type tree struct {
-	Waits        []wait
-	Undelivered  []undelivered
-	Calls        []call
-	CallsOmitted int
-	Parent       pageLink // zero if there is none, or if its queue has no pages
-	Unnoticed    string   // the warning that the job's batch has finished
-	Err          string
-	steps        jobtree.Steps
+	Waits              []wait
+	Undelivered        []undelivered
+	UndeliveredOmitted int
+	Calls              []call
+	CallsOmitted       int
+	Parent             pageLink // zero if there is none, or if its queue has no pages
+	Unnoticed          string   // the warning that the job's batch has finished
+	Err                string
+	steps              jobtree.Steps
 
 	Form   string // the address that takes the forms
 	Ticket ticket
 	Resume bool
 	// Resumption says what a resume or a redrive does to the job's steps and children.
 	Resumption []string
-	Signal     *jobtree.Signal // the initial values of the form; nil if there is no form
+	Offered    []signalForm // one for each signal and mailbox that the job waits for
+	Other      *signalForm  // for any name; nil if no signal can be sent
 }
+
+// HasSignals reports whether the page has a section for signals.
+func (t tree) HasSignals() bool { return len(t.Undelivered)+len(t.Offered) > 0 }
 
 type wait struct {
 	Who     string // the job that waits; empty for that of the page
@@ -39,7 +44,10 @@ type wait struct {
 	Until   time.Time
 }
 
-type undelivered struct{ Text, Cause, Address string }
+type undelivered struct {
+	Text, Cause, Value, Address string
+	IsRejected                  bool
+}
 
 // call is one Call or Map of a job.
 type call struct {
@@ -86,23 +94,29 @@ func (h *handler) newTree(ctx context.Context, q queue, j *sqlq.Job, mayChange b
 			t.Resumption = append([]string{"The job keeps its finished steps, and its sleeps and deadlines."}, r.ResumeEffects(ctx, j)...)
 		}
 	}
-	if mayChange && h.sees.signals() && len(j.Steps) > 0 && jobtree.CanReceive(j) { // a job without steps is rarely a workflow
-		t.Signal = new(jobtree.Signal)
+	if !h.sees.Steps { // a signal becomes a step
+		read.Undelivered, read.UndeliveredOmitted = nil, 0
 	}
-	t.Waits = h.newWaits(ctx, q, wait{}, read.Waits)
-	for _, w := range read.Waits {
-		if t.Signal != nil && t.Signal.Name == "" {
-			t.Signal.Name = w.Signal
-			t.Signal.Round = w.Round
+	t.UndeliveredOmitted = read.UndeliveredOmitted
+	mayBeWorkflow := len(j.Steps)+len(read.Undelivered) > 0
+	if mayChange && h.sees.signals() && mayBeWorkflow && jobtree.CanReceive(j) {
+		t.Other = &signalForm{Form: t.Form, Ticket: newTicket()}
+		for _, topic := range read.Steps.Awaited() {
+			t.Offered = append(t.Offered, signalForm{Signal: jobtree.Signal{Topic: topic}, Form: t.Form, Ticket: newTicket()})
 		}
 	}
+	t.Waits = h.newWaits(ctx, q, wait{}, read.Waits)
 	if len(read.Undelivered)+len(read.Calls) == 0 && read.Parent == nil {
 		return t
 	}
 	queues, _, _ := h.queues(ctx) // a table that cannot be read has no pages
 	for _, u := range read.Undelivered {
-		link := memberAddress(queueOfGroup(queues, q.jobs.Table(), u.Queue), u.ID)
-		t.Undelivered = append(t.Undelivered, undelivered{title(cut(u.Text(), 3*excerptSize)), h.sees.cause(cut(u.Cause, causeSize)), link})
+		shown := undelivered{Text: title(cut(u.Text(), 3*excerptSize)), Cause: h.sees.cause(cut(u.Cause, causeSize)), IsRejected: u.State == sqlq.JobDead}
+		shown.Address = memberAddress(queueOfGroup(queues, q.jobs.Table(), u.Queue), u.ID)
+		if h.sees.signals() {
+			shown.Value = cut(u.Value, excerptSize)
+		}
+		t.Undelivered = append(t.Undelivered, shown)
 	}
 	t.Parent = parentLink(queues, q.jobs.Table(), read.Parent)
 	limits := h.attemptLimits(ctx)

@@ -5,31 +5,27 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ops/jobtree"
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file sends a signal to a job, and resumes a job.
+// This file resumes a job.
 
-// The form values of the actions. "resume" alone ends the pause of a queue.
-const (
-	doSignal    = "signal"
-	doResumeJob = "resume job"
-)
+// doResumeJob is the form value of that action. "resume" alone ends the pause of a queue.
+const doResumeJob = "resume job"
 
-// changeJob answers the POST of a job's page. do is doSignal or doResumeJob.
-func (h *handler) changeJob(w http.ResponseWriter, r *http.Request, q queue, at address, do string) {
+// jobAt returns the job whose page has posted the action do.
+func (q queue) jobAt(ctx context.Context, at address, do string) (sqlq.Job, error) {
 	if q.jobs == nil || q.whole != nil || at.Job == "" {
-		h.fail(w, r, unknownAction(do))
-		return
+		return sqlq.Job{}, unknownAction(do)
 	}
-	if do == doSignal && !h.sees.signals() {
-		h.fail(w, r, h.sees.deny("sending a signal"))
-		return
-	}
+	return q.jobs.Job(ctx, at.Job, q.deadLetter)
+}
+
+// resumeJob answers the form of a job's page.
+func (h *handler) resumeJob(w http.ResponseWriter, r *http.Request, q queue, at address) {
 	t, err := readTicket(r.PostFormValue(ticketField))
 	if err != nil {
 		h.fail(w, r, err)
@@ -38,11 +34,9 @@ func (h *handler) changeJob(w http.ResponseWriter, r *http.Request, q queue, at 
 	ctx, cancel := detach(r.Context())
 	defer cancel()
 	page := address{Source: at.Source, Job: at.Job}.String()
-	j, err := q.jobs.Job(ctx, at.Job, q.deadLetter)
+	j, err := q.jobAt(ctx, at, doResumeJob)
 	switch {
 	case err != nil:
-	case do == doSignal: // it needs no ticket, because only the first value has an effect
-		err = h.sendSignal(ctx, r, q, &j)
 	case !h.useTicket(ctx, t):
 		h.showDone(w, r, http.StatusConflict, alreadyDone{Text: submittedText, Back: page})
 		return
@@ -56,22 +50,9 @@ func (h *handler) changeJob(w http.ResponseWriter, r *http.Request, q queue, at 
 		redirect(w, page)
 	case errors.Is(err, sqlq.ErrNotFound):
 		h.refuse(w, r, http.StatusNotFound, "Nothing was changed: "+err.Error())
-	case errors.Is(err, jobtree.ErrHasSignal), errors.Is(err, sqlq.ErrNotResumable):
+	case errors.Is(err, sqlq.ErrNotResumable):
 		h.fail(w, r, settle.Permanent(fmt.Errorf("nothing was changed: %w", err)))
 	default:
 		h.fail(w, r, err)
 	}
-}
-
-// sendSignal sends the signal in the form of r. The audit log omits its value, like every message body.
-func (h *handler) sendSignal(ctx context.Context, r *http.Request, q queue, j *sqlq.Job) error {
-	s := jobtree.Signal{Name: strings.TrimSpace(r.PostFormValue("signal")), Round: r.PostFormValue("round"), Value: r.PostFormValue("value")}
-	if err := s.Check(); err != nil {
-		return inputError{fmt.Errorf("nothing was sent: %w", err)}
-	}
-	reader := h.treeReader(q)
-	if err := reader.Accepts(ctx, j, s); err != nil {
-		return err
-	}
-	return h.logChange(ctx, reader.Send(ctx, j, s), "signal sent from web UI", "place", q.Name, "job", j.ID, "signal", s.Name, "round", s.Round)
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -142,7 +143,7 @@ func TestSignal_IsValidatedSentOnceAndLogged(t *testing.T) {
 			assert.Equal(t, http.StatusBadRequest, send(v, bad[0], bad[1]).code, "%.20q", bad)
 		}
 		for _, o := range []settleui.Options{{ReadOnly: true}, hiding(settleui.FieldSteps), hiding(settleui.FieldArguments)} {
-			assert.NotContains(t, p.visitor(o).open(address).text(), "Send a signal")
+			assert.NotContains(t, p.visitor(o).open(address).html, `name="signal"`)
 			assert.Equal(t, http.StatusForbidden, send(p.visitor(o), "reviewed", `"no"`).code)
 		}
 		foreign := httptest.NewRequest(http.MethodPost, "/"+address, strings.NewReader(form("do", "signal", "signal", "reviewed", "round", "2", "value", `"no"`).Encode()))
@@ -165,7 +166,7 @@ func TestSignal_IsValidatedSentOnceAndLogged(t *testing.T) {
 		page := v.open(address)
 		assert.Contains(t, page.text(), "reviewed/2 received at")
 		assert.NotContains(t, page.html, "<u>")
-		assert.NotContains(t, page.text(), "Send a signal")
+		assert.NotContains(t, page.html, `name="signal"`)
 		assert.Equal(t, http.StatusConflict, send(v, "other", "1").code, "the job has ended")
 		assert.Equal(t, 2, strings.Count(p.log.String(), "signal sent from web UI"))
 		assert.NotContains(t, p.log.String(), "secret")
@@ -179,9 +180,15 @@ func TestMaySee_CoversTheValuesOfSignals(t *testing.T) {
 		require.NoError(t, reviewed.For("1").Send(t.Context(), p.docs, id, "secret"))
 		require.NoError(t, job.DefineSignal[[]string]("reviewed").Send(t.Context(), p.docs, id, []string{"secret"}))
 		all := p.visitor(settleui.Options{})
-		all.await(address, "reviewed/1 received")
+		all.await(address, `Signal "reviewed", round "1" is unread`)
 		all.await(address, "was rejected")
 		signals := p.docs.WithQueue("settle.signal.reviewed").Name()
+		// A cancelled signal is a completed job.
+		require.NoError(t, reviewed.For("3").Send(t.Context(), p.docs, id, "secret"))
+		all.await(address, `round "3" is unread`)
+		synctest.Wait()
+		_, err := p.docs.WithQueue("settle.signal.reviewed").ChangeJobs(t.Context(), []string{"4"}, sqlq.JobChange{Action: sqlq.JobCancel})
+		require.NoError(t, err)
 		in := func(pairs ...string) string { return "?" + form(append(pairs, "source", signals)...).Encode() }
 		table := all.open("?").follow("All jobs").address
 		pages := []string{

@@ -25,9 +25,17 @@ import (
 )
 
 var (
-	script = job.Define[[]string]("script")
-	leaf   = job.Define[string]("leaf")
+	script    = job.Define[[]string]("script", job.Version(2))
+	leaf      = job.Define[string]("leaf")
+	paid      = job.DefineSignal[payment]("paid")
+	withdrawn = job.DefineSignal[string]("withdrawn")
+	chat      = job.DefineMailbox[string]("chat")
 )
+
+type payment struct {
+	By    string
+	Cents int
+}
 
 // flows is a running app whose jobs in the queue "flows" follow scripts; see [flows.perform]. Their leaves run in the
 // queue "leaves": "bad" fails until fixed is set, "worse" always fails, "slow" snoozes, and any other succeeds.
@@ -67,7 +75,7 @@ func newFlows(t *testing.T, kind string) *flows {
 	f.queue = a.Queue("flows", 2)
 	f.batches = a.Batches(a.Queue("leaves", 2))
 	f.ui = f.visitor(settleui.Options{})
-	a.Router.Use(script, leaf)
+	a.Router.Use(script, leaf, paid, withdrawn, chat)
 	leaf.Work(a.Router, func(_ context.Context, name string, _ *settle.Delivery) error {
 		switch {
 		case name == "slow":
@@ -112,6 +120,10 @@ func (f *flows) perform(ctx context.Context, name string, words []string) (err e
 		err = script.Call(ctx, name, []string{strings.Join(args, " ")})
 	case "sleep":
 		err = job.Sleep(ctx, name, 72*time.Hour)
+	case "first":
+		err = job.First(ctx, name, app.Forever, paid.For("1").Into(new(*payment)), withdrawn.Into(new(*string)), chat.Into(new(*string)))
+	case "try":
+		_, _, err = job.Try(ctx, name, func(context.Context) (int, error) { return 0, settle.Permanent(errors.New("<i>declined</i>")) })
 	case "parallel": // each word is a branch, with colons for spaces
 		var branches []func(context.Context) error
 		for i, arg := range args {

@@ -64,9 +64,10 @@ func (s *shell) jobsCommand() *cli.Command {
 		s.command("run", "make scheduled or retrying jobs due now, after confirmation", "QUEUE [ID...]", s.jobsRun, changing()),
 		s.command("cancel", "cancel jobs, after confirmation", "QUEUE [ID...]", s.jobsCancel, changing()),
 		s.command("resume", "continue dead or cancelled jobs with their finished steps, after confirmation", "QUEUE ID...", s.jobsResume, []cli.Flag{dead(), dryRunFlag(), yesFlag()}),
-		s.command("signal", "send a signal to a job, after confirmation", "QUEUE ID SIGNAL", s.jobsSignal, []cli.Flag{
+		s.command("signal", "send a signal or a mailbox message to a job, after confirmation", "QUEUE ID SIGNAL", s.jobsSignal, []cli.Flag{
 			&cli.StringFlag{Name: "value", Usage: "send the value `JSON`"},
 			&cli.StringFlag{Name: "round", Usage: "send the `ROUND` that the job passes to Signal.For"},
+			&cli.BoolFlag{Name: "mailbox", Usage: "treat SIGNAL as a mailbox, although the job has not waited for it"},
 			dead(), dryRunFlag(), yesFlag(),
 		}),
 		s.command("delete", "delete jobs in any state but running, after confirmation", "QUEUE [ID...]", s.jobsDelete, selection(dead(),

@@ -107,9 +107,13 @@ func (t *jobTree) fields() (all [][2]string) {
 		all = append(all, [2]string{"waits for", w.String()})
 	}
 	for _, u := range t.Undelivered {
-		text := fmt.Sprintf("%s (job %s in %s): %s", u.Text(), u.ID, u.Queue, u.Cause)
+		text := fmt.Sprintf("%s (job %s in %s, value %s): %s", u.Text(), u.ID, u.Queue, line(u.Value, wide), u.Cause)
 		all = append(all, [2]string{"undelivered", strings.TrimSuffix(text, ": ")})
 	}
+	if n := t.UndeliveredOmitted; n > 0 {
+		all = append(all, [2]string{"undelivered", fmt.Sprintf("%d more", n)})
+	}
+	all = append(all, [2]string{"version", nonZero(t.Steps.Version)})
 	return append(all, [2]string{"parent job", parentText(t.Parent)})
 }
 

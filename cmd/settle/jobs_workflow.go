@@ -29,7 +29,7 @@ func (s *shell) jobsSignal(ctx context.Context, cmd *cli.Command) error {
 	case cmd.IsSet("round") && cmd.String("round") == "": // an unset shell variable must not select another signal
 		return usageErrorf("-round is empty; give it a value or remove it")
 	}
-	signal := jobtree.Signal{Name: args[2], Round: cmd.String("round"), Value: cmd.String("value")}
+	signal := jobtree.Signal{Name: args[2], Round: cmd.String("round"), Mailbox: cmd.Bool("mailbox"), Value: cmd.String("value")}
 	if err := signal.Check(); err != nil {
 		return usageErrorf("%w", err)
 	}
@@ -43,10 +43,14 @@ func (s *shell) jobsSignal(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	r := jobtree.Reader{Jobs: q.Browser}
-	if err = r.Accepts(ctx, &job, signal); err == nil {
+	doubt, err := r.Prepare(ctx, &job, &signal)
+	if doubt != "" {
+		s.note("warning: %s", doubt)
+	}
+	if err == nil {
 		err = s.sendSignal(ctx, r, &job, signal)
 	}
-	isRepeated := errors.Is(err, jobtree.ErrHasSignal)
+	isRepeated := errors.Is(err, jobtree.ErrRepeated)
 	switch {
 	case settle.IsPermanent(err) && !errors.Is(err, errors.ErrUnsupported):
 		return partialError(fmt.Sprintf("%v was not sent to job %s: %s", signal, job.ID, line(err.Error(), 4*wide)))
@@ -56,6 +60,9 @@ func (s *shell) jobsSignal(ctx context.Context, cmd *cli.Command) error {
 		fields := map[string]any{"job": job.ID, "signal": signal.Name, "sent": !isRepeated && !s.dryRun, "repeated": isRepeated}
 		if signal.Round != "" {
 			fields["round"] = signal.Round
+		}
+		if signal.Mailbox {
+			fields["mailbox"] = true
 		}
 		if s.dryRun {
 			fields["dry_run"] = true
@@ -73,12 +80,6 @@ func (s *shell) jobsSignal(ctx context.Context, cmd *cli.Command) error {
 
 // sendSignal asks for confirmation, and sends a signal unless this is a dry run.
 func (s *shell) sendSignal(ctx context.Context, r jobtree.Reader, job *sqlq.Job, signal jobtree.Signal) error {
-	switch awaited := jobtree.Awaited(job); {
-	case len(awaited) == 0:
-		s.note("warning: job %s has not begun to wait for any signal; check the name and the round", job.ID)
-	case !slices.Contains(awaited, jobtree.Signal{Name: signal.Name, Round: signal.Round}):
-		s.note("warning: job %s has not begun to wait for %v; it waits for %v", job.ID, signal, awaited[0])
-	}
 	if s.dryRun {
 		return nil
 	}

@@ -140,8 +140,20 @@ func testWorkflow(t *testing.T, url string) {
 	await(`undelivered .*was rejected .*cannot decode`, "jobs", "show", "docs", id)
 	assert.Zero(t, signal("-yes", "-round", "2", "-value", `{"Noet":"fine"}`).code)
 	await(`undelivered .*was rejected .*unknown field "Noet"`, "jobs", "show", "docs", id)
+	assert.Zero(t, signal("-yes", "-round", "2", "-value", "null").code)
+	await(`undelivered .*was rejected .*value is null`, "jobs", "show", "docs", id)
+	assert.Zero(t, signal("-yes", "-round", "2", "-value", "{}").code)
+	await(`undelivered .*was rejected .*value.Note is missing`, "jobs", "show", "docs", id)
+	for range 2 {
+		assert.Contains(t, run("jobs", "signal", "-yes", "-json", "-mailbox", "-value", `"hi"`, "docs", id, "chat").out, `"sent":true`)
+	}
+	assert.Regexp(t, `(?s)("chat" is unread [^\n]*value "hi".*){2}version +1`, run("jobs", "show", "docs", id).out)
+	assert.Equal(t, exitPartial, signal("-yes", "-mailbox", "-value", "1").code, "the job knows the name as a signal")
 	assert.Contains(t, signal("-yes", "-json", "-round", "2", "-value", `{"Note":"fine"}`).out, `"sent":true`)
-	assert.Contains(t, signal("-yes", "-round", "2", "-value", `"second"`).out, "nothing was sent")
+	assert.Contains(t, signal("-yes", "-round", "2", "-value", `{ "Note": "fine" }`).out, "nothing was sent")
+	different := signal("-yes", "-round", "2", "-value", `{"Note":"second"}`)
+	assert.Equal(t, exitPartial, different.code)
+	assert.Contains(t, different.errs, "with a different value")
 	assert.Regexp(t, `reviewed/2 .* received at .*"fine"`, await(`result\n"fine"`, "jobs", "show", "docs", id))
 	assert.Equal(t, exitPartial, signal("-yes", "-value", `"late"`).code)
 

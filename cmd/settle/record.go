@@ -24,6 +24,7 @@ type jobRecord struct {
 	Final    sqlq.FinalState `json:"final_state,omitempty"`
 	Progress jobProgress     `json:"progress,omitzero"`
 	Result   json.RawMessage `json:"result,omitempty"`
+	Version  int             `json:"version,omitempty"`
 	Steps    []steplog.Entry `json:"steps,omitempty"`
 	Omitted  int             `json:"steps_omitted,omitempty"`
 	StepsErr string          `json:"steps_error,omitempty"`
@@ -50,7 +51,7 @@ type attempt struct {
 }
 
 func recordOf(job *sqlq.Job, steps jobtree.Steps) jobRecord {
-	r := jobRecord{Final: job.Final, Progress: jobProgress(job.Progress), Result: job.Result, Steps: steps.Entries, Omitted: steps.Omitted}
+	r := jobRecord{Final: job.Final, Progress: jobProgress(job.Progress), Result: job.Result, Version: steps.Version, Steps: steps.Entries, Omitted: steps.Omitted}
 	if steps.Err != nil {
 		r.StepsErr = steps.Err.Error()
 	}
@@ -143,6 +144,9 @@ func recordText(job *sqlq.Job, steps jobtree.Steps) string {
 	}
 	for _, e := range r.Steps {
 		fmt.Fprintf(&out, "  %s\n", strings.TrimSpace(fmt.Sprintf("%s  %s  %s  %s", line(e.Name, wide), formatTime(e.At), jobtree.StepStatus(job, e), line(string(display.Unescape(e.Value)), wide))))
+		if e.Failure != nil {
+			fmt.Fprintf(&out, "     %s\n", line(e.Failure.Text, display.Limit))
+		}
 	}
 	if result := display.Unescape(r.Result); len(result) > 0 {
 		if indented, ok := display.Indent(result); ok {

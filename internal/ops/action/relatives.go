@@ -29,6 +29,9 @@ type Inspector interface {
 	Parents(ctx context.Context, ids []string) (map[string]Parent, error)
 	// Descendants counts the descendants of jobs, except those among ids.
 	Descendants(ctx context.Context, ids []string) (all, unfinished int, err error)
+	// Signals returns the rows of the signals and messages that a job has not read, with their dead letters. Of each
+	// group it returns up to perGroup: the oldest unread ones, or the newest dead letters.
+	Signals(ctx context.Context, job string, perGroup int) (listed []sqlq.Job, omitted int, err error)
 	// Endings counts the jobs that were cancelled, and those that were run again within [sqlq.RunAgainMemory].
 	Endings(ctx context.Context, ids []string) (cancelled, copied int, err error)
 }

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/ops/waiting"
 	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
@@ -19,8 +18,9 @@ type Tree struct {
 	Steps  Steps            `json:"-"`
 	Waits  []waiting.Reason `json:"waits,omitempty"`
 	Parent *Parent          `json:"parent,omitempty"`
-	// Undelivered has the signals that were sent for an open wait of the job, but have not reached it.
-	Undelivered []Undelivered `json:"undelivered_signals,omitempty"`
+	// Undelivered has the job's unread and rejected signals and messages. UndeliveredOmitted counts further ones.
+	Undelivered        []Undelivered `json:"undelivered_signals,omitempty"`
+	UndeliveredOmitted int           `json:"undelivered_signals_omitted,omitempty"`
 	// Calls has some calls of children, those with failed ones first. CallsOmitted counts the others.
 	Calls        []Call `json:"children,omitempty"`
 	CallsOmitted int    `json:"children_omitted,omitempty"`
@@ -44,12 +44,11 @@ type Reader struct {
 }
 
 // Read returns the tree of a job. With an error, the tree has the parts that could be read. A job without steps, a
-// batch and a FIFO key costs no statement.
+// batch and a FIFO key costs one statement, which looks for its signals.
 func (r Reader) Read(ctx context.Context, job *sqlq.Job) (t Tree, err error) {
 	t.Steps = r.Steps(ctx, job) // the job's record reports unreadable steps
-	log := steplog.Log{Entries: t.Steps.Entries}
 	t.Waits, err = r.Reasons().Read(ctx, job)
-	return t, cmp.Or(err, r.readSignals(ctx, job.ID, log, &t), r.readCalls(ctx, &t), r.readBatch(ctx, job, &t))
+	return t, cmp.Or(err, r.readSignals(ctx, job, &t), r.readCalls(ctx, &t), r.readBatch(ctx, job, &t))
 }
 
 // Reasons returns a reader for what the table's jobs wait for.

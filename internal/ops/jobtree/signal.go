@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/ops/action"
 	"github.com/settlemq/settle/internal/ops/waiting"
@@ -15,74 +17,102 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file sends signals, and finds those that have not reached their jobs.
+// This file sends signals and the messages of mailboxes, and finds those that their jobs have not read.
 
-// maxSignals limits the names of signals that a tree looks up, and the jobs of each in one state.
-const maxSignals = 5
+const (
+	// maxSignals is how many unread signals of one name a tree lists, and how many rejected ones.
+	maxSignals = 5
+	// maxCompared is how many unread signals of one name are compared with a new one. Sending compares the others.
+	maxCompared = 100
+)
 
 // IsSignalEntry reports whether the value of an entry is that of a signal.
-func IsSignalEntry(e steplog.Entry) bool { return e.Kind == steplog.Await || e.Kind == steplog.Signal }
+func IsSignalEntry(e steplog.Entry) bool { return e.IsAwait() || e.Kind == steplog.Signal }
 
-// Undelivered is the job that carries a signal.
+// Describe names a signal or a message.
+func Describe(t steplog.Topic) string {
+	if t.Mailbox {
+		return fmt.Sprintf("a message for mailbox %q", t.Name)
+	}
+	return waiting.DescribeSignal(t.Name, t.Round)
+}
+
+// Undelivered is the row of a signal or a message that its job has not read.
 type Undelivered struct {
-	Signal string        `json:"signal"`
-	Round  string        `json:"round,omitempty"`
-	Queue  string        `json:"queue"`
-	ID     string        `json:"job"`
-	State  sqlq.JobState `json:"state"`
-	Cause  string        `json:"cause,omitempty"`
+	Signal string `json:"signal"`
+	Round  string `json:"round,omitempty"`
+	// Mailbox reports that the job's steps know the name as that of a mailbox.
+	Mailbox bool          `json:"mailbox,omitempty"`
+	Queue   string        `json:"queue"`
+	ID      string        `json:"job"`
+	State   sqlq.JobState `json:"state"`
+	Cause   string        `json:"cause,omitempty"`
+	Value   string        `json:"value"` // as it was sent, so it may be invalid JSON
 }
 
 // Text describes the signal and its state, without the cause.
 func (u Undelivered) Text() string {
+	what := Describe(steplog.Topic{Name: u.Signal, Round: u.Round, Mailbox: u.Mailbox})
 	if u.State == sqlq.JobDead {
-		return waiting.DescribeSignal(u.Signal, u.Round) + " was rejected"
+		return what + " was rejected"
 	}
-	return waiting.DescribeSignal(u.Signal, u.Round) + " was sent, and is not delivered yet"
+	return what + " is unread"
 }
 
-func (r Reader) readSignals(ctx context.Context, job string, log steplog.Log, t *Tree) error {
-	var names []string
-	for _, e := range log.Entries {
-		if name, _ := steplog.SplitSignalName(e.Name); e.IsOpenAwait() && len(names) < maxSignals && !slices.Contains(names, name) {
-			names = append(names, name)
-		}
+func (r Reader) readSignals(ctx context.Context, job *sqlq.Job, t *Tree) (err error) {
+	table := action.InspectorOf(r.Jobs)
+	if table == nil || workflow.IsSignalQueue(job.Group) {
+		return nil
 	}
-	for _, name := range names {
-		for _, state := range []sqlq.JobState{sqlq.JobUnfinished, sqlq.JobDead} {
-			found, err := r.signalJobs(ctx, job, name, state)
-			if err != nil {
-				return err
+	var rows []sqlq.Job
+	rows, t.UndeliveredOmitted, err = table.Signals(ctx, job.ID, maxSignals)
+	for _, row := range rows {
+		queue := strings.TrimSuffix(row.Group, action.DeadSuffix)
+		s := workflow.SignalOf(strings.TrimPrefix(queue, workflow.SignalQueuePrefix), row.Message)
+		isMailbox, _ := t.Steps.kindOf(s.Name)
+		t.Undelivered = append(t.Undelivered, Undelivered{s.Name, s.Round, isMailbox, queue, row.ID, row.Status, row.Cause, string(s.Value)})
+	}
+	return err
+}
+
+// kindOf reports whether a name is that of a mailbox. isKnown is false unless the job waits or has waited for it.
+func (s Steps) kindOf(name string) (isMailbox, isKnown bool) {
+	for _, e := range slices.Backward(s.Entries) {
+		for _, topic := range e.Awaited() {
+			if topic.Name == name {
+				return topic.Mailbox, true
 			}
-			t.Undelivered = append(t.Undelivered, found...)
 		}
 	}
-	return nil
+	return false, false
 }
 
-// signalJobs returns some of the signals with a name that were sent to a job, and are in a state.
-func (r Reader) signalJobs(ctx context.Context, job, name string, state sqlq.JobState) (all []Undelivered, err error) {
-	queue := workflow.SignalQueue(name)
-	page, err := r.Jobs.WithQueue(queue).Jobs(ctx, sqlq.JobQuery{
-		JobFilter: sqlq.JobFilter{State: state, Key: job, DeadLetter: queue + action.DeadSuffix}, Limit: maxSignals, Preview: 1,
-	})
-	for _, j := range page.Jobs {
-		all = append(all, Undelivered{name, j.Message.Headers.Get(workflow.RoundHeader), queue, j.ID, j.Status, j.Cause})
+// Awaited returns the signals and mailboxes of the open waits, each once.
+func (s Steps) Awaited() (all []steplog.Topic) {
+	for _, e := range s.Entries {
+		for _, topic := range e.Awaited() {
+			if e.IsOpenAwait() && !slices.Contains(all, topic) {
+				all = append(all, topic)
+			}
+		}
 	}
-	return all, err
+	return all
 }
 
-// ErrHasSignal reports that a signal would have no effect, because the first value wins.
-var ErrHasSignal = errors.New("the job has been sent this signal before, and keeps the first value")
+// ErrRepeated reports that a signal would have no effect. That is no failure.
+var ErrRepeated = errors.New("the job was already sent this signal with the same value")
 
-// Signal is a signal that an operator has entered.
-type Signal struct{ Name, Round, Value string }
+// Signal is a signal or a message that an operator has entered.
+type Signal struct {
+	steplog.Topic
+	Value string
+}
 
 // String describes the signal without its value.
-func (s Signal) String() string { return waiting.DescribeSignal(s.Name, s.Round) }
+func (s Signal) String() string { return Describe(s.Topic) }
 
 func (s Signal) to(job string) workflow.Signal {
-	return workflow.Signal{Name: s.Name, Round: s.Round, Job: job, Value: []byte(s.Value), Strict: true}
+	return workflow.Signal{Name: s.Name, Round: s.Round, Mailbox: s.Mailbox, Job: job, Value: []byte(s.Value), Strict: true}
 }
 
 // Check returns an error if the name, the round or the value is invalid.
@@ -99,45 +129,75 @@ func (s Signal) Check() error {
 	return nil
 }
 
-// Awaited returns the signals that a job waits for, without values. Any other signal is early, or misspelled.
-func Awaited(job *sqlq.Job) (all []Signal) {
-	log, _ := steplog.Parse(job.Steps) // Accepts reports unreadable steps
-	for _, e := range log.Entries {
-		if name, round := steplog.SplitSignalName(e.Name); e.IsOpenAwait() {
-			all = append(all, Signal{Name: name, Round: round})
-		}
+// Prepare checks that a job would receive a valid signal, and changes nothing. It sets s.Mailbox if the job's steps say
+// that the name is a mailbox. doubt is a sentence if the name or the round may be misspelled.
+//
+// The error is [ErrRepeated], a permanent error that says why the job cannot receive the signal, or that of
+// the database.
+func (r Reader) Prepare(ctx context.Context, job *sqlq.Job, s *Signal) (doubt string, err error) {
+	if _, ok := r.Jobs.(workflow.Table); !ok || !hasSignals(r.Jobs.Table()) {
+		return "", fmt.Errorf("%w: signals need a table with the columns of sqlq.Jobs; apply its migrations", errors.ErrUnsupported)
 	}
-	return all
+	steps := r.Steps(ctx, job)
+	if steps.Err != nil {
+		return "", steps.Err
+	}
+	isMailbox, isKnown := steps.kindOf(s.Name)
+	if s.Mailbox && isKnown && !isMailbox {
+		return "", settle.Permanent(fmt.Errorf("the job knows %q as a signal, not as a mailbox; send it as a signal", s.Name))
+	}
+	s.Mailbox = s.Mailbox || isMailbox
+	if err := r.accepts(ctx, job, s.to(job.ID)); err != nil {
+		return "", err
+	}
+	var awaited []string
+	for _, topic := range steps.Awaited() {
+		awaited = append(awaited, Describe(topic))
+	}
+	switch {
+	case isMailbox, slices.Contains(awaited, s.String()):
+		return "", nil
+	case len(awaited) == 0:
+		return fmt.Sprintf("The job does not wait for %v, or for any other signal. Check the name and the round.", s), nil
+	}
+	return fmt.Sprintf("The job does not wait for %v; it waits for %s.", s, strings.Join(awaited, ", or for ")), nil
 }
 
-// Accepts returns nil if a job would receive a valid signal, and changes nothing. Its error is [ErrHasSignal], a
-// permanent error that says why the job cannot receive the signal, or that of the database.
-func (r Reader) Accepts(ctx context.Context, job *sqlq.Job, s Signal) error {
-	if _, ok := r.Jobs.(workflow.Table); !ok || !hasSignals(r.Jobs.Table()) {
-		return fmt.Errorf("%w: signals need a table with the columns of sqlq.Jobs; apply its migrations", errors.ErrUnsupported)
+// accepts returns the error of [Reader.Prepare] once the kind of the signal is known.
+func (r Reader) accepts(ctx context.Context, job *sqlq.Job, s workflow.Signal) error {
+	if err := s.Check(); err != nil {
+		return err
 	}
 	log, err := steplog.Parse(job.Steps)
 	if err == nil {
-		log, err = s.to(job.ID).LookUp(ctx, workflow.StepRowsOf(r.Jobs), job.ID, log)
+		log, err = s.LookUp(ctx, workflow.StepRowsOf(r.Jobs), job.ID, log)
 	}
 	if err != nil {
 		return err
 	}
-	isNew, err := s.to(job.ID).IsNewTo(log, !CanReceive(job))
-	if err != nil {
+	switch isNew, err := s.IsNewTo(log, !CanReceive(job)); {
+	case err != nil, s.Mailbox:
 		return err
+	case !isNew:
+		return ErrRepeated
 	}
-	if !isNew {
-		return ErrHasSignal
-	}
-	sent, err := r.signalJobs(ctx, job.ID, s.Name, sqlq.JobUnfinished)
-	if slices.ContainsFunc(sent, func(u Undelivered) bool { return u.Round == s.Round }) {
-		return ErrHasSignal
+	page, err := r.Jobs.WithQueue(workflow.SignalQueue(s.Name)).Jobs(ctx, sqlq.JobQuery{State: sqlq.JobUnfinished, Key: job.ID, Limit: maxCompared})
+	for _, row := range page.Jobs {
+		unread := workflow.SignalOf(s.Name, row.Message)
+		unread.Inserted = row.Published
+		isReplaced, _ := unread.WasReplaced(job.Published, func() (sqlq.Info, error) { return job.Info, nil }) // it has no other error
+		switch {
+		case unread.Round != s.Round, isReplaced:
+		case steplog.DigestOf(unread.Value) == steplog.DigestOf(s.Value):
+			return ErrRepeated
+		default:
+			return settle.Permanent(steplog.ErrConflict)
+		}
 	}
 	return err
 }
 
-// Send sends a signal that the job [Reader.Accepts].
+// Send sends a signal that has passed [Reader.Prepare].
 func (r Reader) Send(ctx context.Context, job *sqlq.Job, s Signal) error {
 	return workflow.Sender{To: r.Jobs}.Send(ctx, s.to(job.ID))
 }

@@ -5,6 +5,8 @@ import (
 	"context"
 	"math"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle/internal/format/steplog"
@@ -19,6 +21,7 @@ const maxStepRows = 1000
 type Steps struct {
 	Entries []steplog.Entry // in the order in which they were first stored
 	Omitted int             // the number of earlier entries
+	Version int             // see job.Version; 0 until the job has made its first call
 	Err     error           // why some or all are missing
 }
 
@@ -27,6 +30,9 @@ type Steps struct {
 func (r Reader) Steps(ctx context.Context, job *sqlq.Job) Steps {
 	log, err := steplog.Parse(job.Steps)
 	s := Steps{Entries: log.Entries, Err: err}
+	if log.Seed != "" {
+		s.Version = max(log.Version, 1)
+	}
 	rows := workflow.StepRowsOf(r.Jobs)
 	if log.Rows.Count == 0 || rows == nil {
 		return s
@@ -44,18 +50,28 @@ func (r Reader) Steps(ctx context.Context, job *sqlq.Job) Steps {
 	return s
 }
 
-// StepStatus describes an entry of a job's steps. Unlike Entry.Status, it does not say that an ended job waits.
+// StepStatus describes an entry of a job's steps. Unlike Entry.Status, it does not say that an ended job waits, and it
+// names the cases of a First that is over.
 func StepStatus(job *sqlq.Job, e steplog.Entry) string {
+	hasEnded := job.Status == sqlq.JobDead || job.Status == sqlq.JobCompleted
 	ended := job.Processed
 	if job.Status == sqlq.JobDead {
 		ended = job.Due
 	}
+	text := e.Status()
 	switch {
-	case job.Status != sqlq.JobDead && job.Status != sqlq.JobCompleted:
+	case e.IsOpenAwait() && !hasEnded:
+		return text
 	case e.IsOpenAwait():
-		return "no signal before the job ended"
-	case e.Kind == steplog.Sleep && e.Until.After(ended):
-		return "the job ended during this sleep, which was to last until " + e.Until.UTC().Format(time.RFC3339)
+		text = "no signal before the job ended"
+	case e.Kind == steplog.Sleep && hasEnded && e.Until.After(ended):
+		text = "the job ended during this sleep, which was to last until " + e.Until.UTC().Format(time.RFC3339)
 	}
-	return e.Status()
+	if cases := slices.Concat(e.Signals, e.Mailboxes); len(cases) > 1 || len(cases) == 1 && e.From == "" {
+		for i, name := range cases {
+			cases[i] = strconv.Quote(name)
+		}
+		text += "; it waited for " + strings.Join(cases, " or ")
+	}
+	return text
 }

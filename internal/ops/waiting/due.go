@@ -54,7 +54,7 @@ func dueAfter(stored time.Time, waits []steplog.Entry) (end time.Time) {
 		return stored
 	}
 	for _, e := range waits {
-		if !e.Until.IsZero() && (end.IsZero() || e.Until.Before(end)) {
+		if !e.Until.IsZero() && e.HasDeadline() && (end.IsZero() || e.Until.Before(end)) {
 			end = e.Until
 		}
 	}
