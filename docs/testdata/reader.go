@@ -168,6 +168,12 @@ func _() {
 	var savePrice func(context.Context, pgx.Tx, int) error
 }
 
+// from-temporal.md
+func _() {
+	var order Order
+	var ship func(context.Context) (string, error)
+}
+
 // from-watermill.md
 func _() {
 	var router *message.Router
