@@ -86,6 +86,9 @@
 // source topic. With ConsumerProtocol, the ranges need a single source topic. After partitions are
 // added, short retries can be late until the older ones have run.
 //
+// With more than about 2,400 waiting retries of similar delays, some can be late. Add seven partitions
+// for each further 800, and restart the consumers.
+//
 // Without the DescribeConfigs permission, settle assumes that a topic keeps its records for seven days.
 //
 // # Shared retry topics

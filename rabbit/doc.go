@@ -184,6 +184,10 @@
 // On a classic queue, every redelivered message is stored in "<queue>.suspects" while it runs, so keep
 // the prefetch small.
 //
+// While consumers with and without MaxCrashes share a quorum queue, retries can be unbounded. Before
+// you add or remove the option, deploy [DelayLevels] with a Backoff. After you remove it, shovel the
+// messages that remain in "<queue>.suspects" to the consumed queue.
+//
 // # Handover of a single active consumer
 //
 // Before 4.3, a message that has no attempt left for the handover, or has been returned before, is
@@ -221,6 +225,9 @@
 // Headers must fit in one frame (frame_max). A copy adds about 60 bytes, and a dead letter up to
 // 1.3 KiB. Each delay level that it passes adds about 200 bytes. If that does not fit, settle omits its
 // own headers, and dead-letters a retry that cannot carry its count.
+//
+// The start does not check the write permission of a consumer that only snoozes. Without it, a quorum
+// queue before 4.3 counts an attempt for a snoozed message at each stop.
 //
 // The manual is in docs/rabbitmq.md, docs/rabbitmq-connections.md and docs/rabbitmq-publishing.md.
 //

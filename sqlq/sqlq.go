@@ -89,7 +89,8 @@
 //
 // If another transaction takes or frees one of the keys during the call, the messages are repeated one
 // by one. The caller gets no error, but PostgreSQL logs one: a duplicate key, "could not obtain lock", or
-// "a unique key has changed".
+// "a unique key has changed". A message that takes its key from one that has expired, or that ends during
+// the call, can follow in a second transaction.
 //
 // A call starts immediately unless several commits are already running (one on SQLite). It then joins
 // the next group, which starts within 50 ms. If the database rejects a group, each call runs again
@@ -155,6 +156,37 @@
 // session stays in effect. On PostgreSQL, the limit is lifted while a statement of more than 64 KB is
 // sent.
 //
+// # If the database's clock steps
+//
+// After a step back:
+//
+//   - Recent jobs and outbox records wait for the clock, and new ones overtake them, even with FIFO.
+//   - Running jobs continue, but those of a crashed worker wait for the clock.
+//   - Schedules wait for the clock and are listed as a problem, so no instant repeats.
+//   - Timed pauses, unique windows, expiry and retention last longer.
+//
+// After a step forward:
+//
+//   - Delays, timed pauses, unique windows, expiry and retention end early.
+//   - Leases and permits end, so running jobs can run twice or exceed a limit.
+//   - The skipped instants of a schedule count as missed.
+//
+// # Keeping completed rows
+//
+// Once a [Standard] table has ProcessedAt, its completed rows are hidden from workers with the previous
+// [Table]. Hiding a row changes its retry_after and expires_at, so read the original times with Get.
+// Rows are not hidden if:
+//
+//   - a custom table has neither the job record nor the standard names for its RetryAfter, Headers and
+//     Cause columns;
+//   - the queue has a custom Statements.Ack or Drop;
+//   - the table is partitioned on PostgreSQL, or retry_after is a MySQL TIMESTAMP;
+//   - a constraint, a trigger or a missing privilege restricts retry_after.
+//
+// With a migration tool, use the SQL of Diff instead of steps 7 to 12 if they fail on SQLite, or if you
+// add Priority to a table that has the job record. On SQLite, reverting these steps deletes the
+// completed jobs.
+//
 // # Limits of special set-ups
 //
 //   - Superseding a running job needs the RetryAfter column, a text Unique column of at least 50
@@ -178,4 +210,8 @@
 //     is slower for a value without ASCII characters, and for bodies over 64 KiB.
 //   - If a PostgreSQL table gains its first trigger or constraint that can reject an ack while RowLock
 //     consumers run, one batch may be handled twice.
+//   - Without the job record, a cancelled row looks like an acked one. If a job is cancelled while it
+//     runs, and the reply to its ack is lost, observers can therefore see a success.
+//   - After you add a custom column to a table and its separate dead-letter table, restart the
+//     consumers before you fill it, or a dead letter can lose its value.
 package sqlq

@@ -58,6 +58,16 @@
 //
 // See docs/shared-limits.md for fairness between keys, and docs/ui.md for the reports.
 //
+// # Limits of the list of problems
+//
+//   - Each process judges what it has seen. After a restart, a failing type is listed again only after
+//     its next failed attempt.
+//   - On Pulsar, only messages that a worker has received are judged. On Kafka, records behind a
+//     snoozed one are not.
+//   - On a broker, the kind "restarting" needs a Message.ID, and "limited" misses the messages that
+//     wait in delay queues.
+//   - The command cannot see a schedule that has never started.
+//
 // # Terms in the source code
 //
 // A turn is the time in which one process has precedence at a scarce limit. At a rate limit, the

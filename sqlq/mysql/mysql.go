@@ -78,6 +78,21 @@
 //   - The ID column is a MariaDB uuid, or text without a binary collation.
 //   - Jobs of several priorities are arriving on MariaDB.
 //
+// Idle polls, queue depths, FairBy and limits per key slow down meanwhile. If the polls of many
+// replicas overload the server, raise [Options].Poll.
+//
+// # Locks of unique keys
+//
+// At REPEATABLE READ, or in a call with eight or more keys, a duplicate of any scope keeps the waiting
+// job from starting until the caller's transaction ends. If the key belongs to a running or recently
+// finished job, or to another open transaction, the publishers of neighbouring keys can wait that long
+// too. So can those of messages without a key.
+//
+// On MySQL at REPEATABLE READ, every insert waits if another transaction has published the key since
+// the caller's snapshot. UniqueWhileKept, or a call with several keys that have Unique.For, avoids that
+// for those keys. Two such calls can still deadlock if a third rolls back, if a key was just freed, or
+// if an outbox takes over an expired key.
+//
 // # Sessions, proxies and clusters
 //
 // The statements for unique keys set session variables whose names start with @settle_. MaxScale before

@@ -69,6 +69,10 @@
 // together. A user that a pool's hook selects with SET SESSION AUTHORIZATION must be able to read and
 // update the queue table.
 //
+// job.StepTx stores its result as the role of Run's context, but with the hook's other settings, so
+// row-level security must not hide the job from them. Prefer one [Wrap] for all tenants, because each
+// [DB] checks only its own workers against the size of the pool.
+//
 // # Terms in the source code
 //
 // A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys. The line of a

@@ -19,6 +19,26 @@
 //
 // [Cron] and [Every] define the instants. [Missed] selects what happens to instants that passed
 // while no scheduler was running. [Scheduler.Pause] stops an entry in every process.
+//
+// # Special cases
+//
+// To share one run per hour with other code that enqueues the job, combine Every(time.Hour) with
+// job.UniquePer(key, time.Hour) in Periodic. A custom Message must also pass job.At with the instant.
+// Use UniquePer only with [Every] and an interval that divides 24 hours. Its periods are in UTC, so a
+// daily cron schedule can lose a run to daylight saving time or to RunNow.
+//
+// If an entry's times are changed back, as in a rollback, an instant that is still ahead always runs. A
+// move from 7:00 to 6:00 and a rollback at 6:30 thus give two runs. After a move from 6:00 to 7:00 and
+// a rollback at 8:00, that day's job has run once.
+//
+// To repeat a run, write an earlier RFC 3339 time to last_at in every row of the schedule table that
+// begins with the entry's name.
+//
+// A stored schedule waits while an open transaction has enqueued its unique key. On MySQL and MariaDB,
+// so can those with neighbouring keys. On SQLite, an open write transaction delays all schedules. A
+// transaction with [Store.In] can end in a deadlock or a serialization error: at REPEATABLE READ if the
+// schedule has run since the snapshot, and on MySQL and MariaDB if several transactions change one
+// name.
 package schedule
 
 import (
