@@ -32,6 +32,8 @@
 //     have different names. If a custom source wraps a queue table, add that table to browse its jobs.
 //   - If a queue does not record when jobs arrive, or counting takes over five seconds, an action takes
 //     at most the first 1,000 jobs.
+//   - A cancel follows up to 100,000 jobs into any waiting state. Another action on over 1,000 matches
+//     can lose or gain a job that has changed its state since the confirmation was shown.
 //   - A confirmation expires after a day. Without a control table, it takes effect once per process,
 //     except that Run again and the run of a schedule enqueue one job. Run again needs the Unique,
 //     Group and RetryAfter columns for that.

@@ -32,6 +32,11 @@
 // outbox=events gets the -schema but no -table-prefix. A placeholder of publish copies a number as it
 // is written, so 10031 and 10031.0 give different keys.
 //
+// # Searches
+//
+// A search of several queues reads the table once and lists the highest row id first, unless -state
+// names other jobs than completed ones.
+//
 // # Fields of -json
 //
 //   - status prints the lists attention, queues and unchecked.

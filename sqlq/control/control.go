@@ -67,6 +67,11 @@
 //   - On a broker, the kind "restarting" needs a Message.ID, and "limited" misses the messages that
 //     wait in delay queues.
 //   - The command cannot see a schedule that has never started.
+//   - A broker cannot count the messages of a paused key, so while its queue has some, it is reported as
+//     stalled only if its handlers hang.
+//
+// If a queue's row in the control table is invalid, running processes keep its earlier pause and limits.
+// A process that starts pauses that queue until you correct or delete the row.
 //
 // # Terms in the source code
 //

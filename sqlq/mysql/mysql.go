@@ -100,6 +100,10 @@
 // processes write to several nodes of a cluster, only [sqlq.Lease] without FIFO is usable, and claims
 // and publishes can fail with error 1213.
 //
+// ProxySQL locks settle's sessions to their hostgroup. With [Wrap] or [HandleTx], your own queries fail
+// with error 9006 if a rule sends them to a replica. A trigger must not signal an SQLSTATE of class 08,
+// which looks like an outage.
+//
 // # Terms in the source code
 //
 // A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys. The line of a
