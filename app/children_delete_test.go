@@ -122,6 +122,22 @@ func TestRetention_DeletesDescendantsAndKeepsAParentWithADeadChild(t *testing.T)
 	})
 }
 
+func TestRetention_DeletesACancelledParentAndReportsItsUnreadSignal(t *testing.T) {
+	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		f.define("waits", awaitsApproval(days))
+		id := f.enqueue("cancelled", calls([]string{"waits"}))
+		f.start()
+		f.until(id, isWaiting)
+		f.send(id, "payment")
+		require.NoError(t, f.main.Cancel(t.Context(), id))
+		require.Eventually(t, func() bool {
+			_, err := f.main.Purge(t.Context(), 0)
+			return assert.NoError(t, err) && sqltest.One[int64](t, f.db, "SELECT count(*) FROM jobs WHERE queue = 'main'") == 0
+		}, sqltest.Deadline, 20*time.Millisecond)
+		f.deadSignals("approval", "the job was deleted", 1)
+	})
+}
+
 func TestRetention_DeletesAnOldDeadTreeFromItsLeaves(t *testing.T) {
 	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
 		f.start()

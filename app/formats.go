@@ -39,7 +39,8 @@ func newReadableFormat() *readableFormat {
 	return f
 }
 
-// ReadableFormat implements [workflow.Host]. Only a job with steps or signals causes a call, so nothing is read for any other.
+// ReadableFormat implements [workflow.Host]. Only a job with steps or signals causes a call, so nothing is
+// read for any other.
 func (h workflowHost[Q]) ReadableFormat(ctx context.Context) int {
 	a := h.a
 	f := a.format

@@ -30,10 +30,10 @@ type awaitableKey struct {
 
 func signalKey(r workflow.Receiver) awaitableKey { return awaitableKey{r.Name, r} }
 
-// Use declares the signals and mailboxes that the router's handlers await, and the job types that they call as children. The
-// process then delivers these signals and continues the parents, also after a restart. A wait for anything else is a
-// permanent error. Repeating an argument has no effect. Use panics if two signals or mailboxes have one name, but
-// differ in their type or kind.
+// Use declares the signals and mailboxes that the router's handlers await, and the job types that they call
+// as children. The process then delivers these signals and continues the parents, also after a restart. A
+// wait for anything else is a permanent error. Repeating an argument has no effect. Use panics if two signals
+// or mailboxes have one name, but differ in their type or kind.
 //
 // Call Use before the app's Migrate, because child jobs need a table of their own. Only the router of an app with a
 // database serves signals and children.

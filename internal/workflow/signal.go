@@ -176,9 +176,9 @@ func (s Signal) LookUp(ctx context.Context, rows StepRows, job string, column st
 	return log, err
 }
 
-// IsNewTo reports whether a job can still receive the signal. log is the result of [Signal.LookUp], and hasEnded is true
-// for a job that never runs again. IsNewTo returns false without an error if the job has received an equal value. Its
-// errors are permanent.
+// IsNewTo reports whether a job can still receive the signal. log is the result of [Signal.LookUp], and
+// hasEnded is true for a job that never runs again. IsNewTo returns false without an error if the job has
+// received an equal value. Its errors are permanent.
 func (s Signal) IsNewTo(log steplog.Log, hasEnded bool) (isNew bool, err error) {
 	if isNew = s.Mailbox; !isNew {
 		isNew, err = log.Accepts(s.Entry(), s.Value)

@@ -6,8 +6,8 @@ import (
 	"github.com/settlemq/settle/internal/format/steplog"
 )
 
-// StepRows reads the parts of a workflow that are in other rows than the job's. job is its id as the table spells it, and
-// rowsID is that of [steplog.Rows].
+// StepRows reads the parts of a workflow that are in other rows than the job's. job is its id as the table
+// spells it, and rowsID is that of [steplog.Rows].
 type StepRows interface {
 	// Find returns the entry or the mark with a name, if it is in a row.
 	Find(ctx context.Context, job, rowsID, name string) ([]steplog.Entry, error)

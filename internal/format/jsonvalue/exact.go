@@ -10,8 +10,8 @@ import (
 
 // This file checks a value that a person has typed, in which a zero must be intended.
 
-// CheckExact returns an error unless body has exactly the fields of t. It rejects an unknown field, null for a type that
-// cannot be nil, and a missing field that is no pointer and has neither omitempty nor omitzero.
+// CheckExact returns an error unless body has exactly the fields of t. It rejects an unknown field, null for
+// a type that cannot be nil, and a missing field that is no pointer and has neither omitempty nor omitzero.
 func CheckExact(body []byte, t reflect.Type) error {
 	decoder := json.NewDecoder(bytes.NewReader(body))
 	decoder.DisallowUnknownFields()

@@ -10,8 +10,9 @@ import (
 // This file lets each signal end one wait. An Await has its signal's name, so the rules of names see to that. A First
 // has a name of its own, and retires the name of the signal that it receives.
 
-// Await lets an open wait receive the signals with the given names. If the history holds some of them unread, as after a
-// deploy has replaced an Await with a First, it returns the earliest. Otherwise the result is zero.
+// Await lets an open wait receive the signals with the given names. If the history holds some of them unread,
+// as after a deploy has replaced an Await with a First, it returns the earliest. Otherwise the result is
+// zero.
 func (c *Call) Await(signals []string) (unread steplog.Entry, err error) {
 	h := c.h
 	h.mu.Lock()

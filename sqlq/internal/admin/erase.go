@@ -46,6 +46,8 @@ type erasure struct {
 	oneQueue bool
 	// byFilter reports that a job which is gone, or has left IfState, is not counted.
 	byFilter bool
+	// keepsSignals leaves the signals of a deleted job to their own queue, where the unread ones become dead letters.
+	keepsSignals bool
 	// parents has the parents of the batches whose completion jobs were deleted.
 	parents map[string]bool
 

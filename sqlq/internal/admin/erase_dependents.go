@@ -13,14 +13,15 @@ import (
 )
 
 // This file deletes a job's descendants and signals in the transaction that deletes the job. Nothing would lead to
-// them afterwards, so a job is kept while one of them is running.
+// them afterwards, so a job is kept while one of its descendants is running.
 
 var errDependentRuns = fmt.Errorf("%w: one of its child jobs is running", sqlq.ErrInFlight)
 
 // dependent is a child or a signal. root is the selected job that it belongs to.
 type dependent struct {
-	id   any
-	root *erasedRow
+	id       any
+	root     *erasedRow
+	isSignal bool
 }
 
 // mayHaveDependents reports whether the erasure's table can hold workflows.
@@ -72,7 +73,7 @@ func (e *erasure) lockDependents(ctx context.Context, tx driver.Execer, rows era
 	parents := make(map[string]bool)
 	for _, row := range rows {
 		if (row.hasChildren || row.tableHasSignals) && e.spares(row) == nil {
-			level = append(level, dependent{row.ID, row})
+			level = append(level, dependent{id: row.ID, root: row})
 			parents[schema.IDText(row.ID)] = row.hasChildren
 		}
 	}
@@ -96,6 +97,9 @@ func (e *erasure) lockDependents(ctx context.Context, tx driver.Execer, rows era
 				switch row := locked.find(d.id); {
 				case row == nil: // if it is gone instead, the next try succeeds
 					d.root.obstacle = errLocked
+				case d.isSignal && e.keepsSignals:
+				case d.isSignal: // its delivery, which may be running, only checks on the locked job
+					d.root.dependents = append(d.root.dependents, d.id)
 				case sqlq.State(row.state) == sqlq.StateInFlight:
 					d.root.obstacle = errDependentRuns
 				default:
@@ -127,7 +131,7 @@ func (e *erasure) dependentsOf(ctx context.Context, tx driver.Execer, jobs []dep
 		return nil, err
 	}
 	err = e.runOn(ctx, tx, driver.Step{Walk: true}, signals, args, func(rows driver.Rows) error {
-		var d dependent
+		d := dependent{isSignal: true}
 		var key string
 		err := rows.Scan(&d.id, &key)
 		if d.root = roots[key]; d.root != nil {

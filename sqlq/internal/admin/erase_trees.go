@@ -17,7 +17,8 @@ type treeDeletion struct {
 	ids       []any
 	condition string // on a row t
 	args      schema.Args
-	// keepsUnfinished spares a job that has a waiting or dead dependent. A running one always does.
+	// keepsUnfinished spares a job that has a waiting or dead descendant, and all signals. A running descendant
+	// always spares its job.
 	keepsUnfinished bool
 }
 
@@ -28,7 +29,7 @@ func (q *Queue) deleteTrees(ctx context.Context, t treeDeletion) (deleted int64,
 	if err != nil {
 		return 0, nil, err
 	}
-	e := &erasure{bulkChange: &bulkChange{jobs: j}, home: j.l}
+	e := &erasure{bulkChange: &bulkChange{jobs: j}, home: j.l, keepsSignals: t.keepsUnfinished}
 	t.args["among"] = q.db.Dialect.List(t.ids)
 	qualifying := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s", j.l.Out(schema.RoleID, "t"), schema.TableByID(j.l), j.l.Among("t"), unindexed(t.condition))
 	err = database.CommitLimited(ctx, q.db, func(tx driver.Execer) error {

@@ -164,8 +164,8 @@ func (w *waiter) receive(signal workflow.Signal, known steplog.Log) (workflow.Pr
 	return workflow.Received, nil
 }
 
-// stampSignals gives the rows of a signal their time of creation. An INSERT in plain SQL leaves it NULL on SQLite, and a
-// snooze is about to replace the due time, which has the same value.
+// stampSignals gives the rows of a signal their time of creation. An INSERT in plain SQL leaves it NULL on
+// SQLite, and a snooze is about to replace the due time, which has the same value.
 func (j *jobs) stampSignals(ctx context.Context, tx driver.Execer, signal workflow.Signal) error {
 	l := j.l
 	text := fmt.Sprintf("UPDATE %s SET %s = %s WHERE %[2]s IS NULL AND %[4]s", l.Ref(), l.Q(schema.RoleCreatedAt), l.Q(schema.RoleRetryAfter), unreadIn(l, "", ":queue"))

@@ -115,8 +115,8 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 	})
 }
 
-// of returns the waiter for an id that was passed to lockWaiters. The id must be spelled as the table spells it, because
-// a job finds its signals by that text.
+// of returns the waiter for an id that was passed to lockWaiters. The id must be spelled as the table spells
+// it, because a job finds its signals by that text.
 func (all waiters) of(id string) (*waiter, error) {
 	if w := all[id]; w != nil {
 		return w, w.err
