@@ -160,6 +160,8 @@ func TestMailbox_UniqueForSkipsARetry(t *testing.T) {
 			f.say(id, "bye")
 			assert.Equal(t, want, f.result(id))
 		}
+		f.say(one, "hi", event)
+		assert.ErrorIs(t, chat.Send(t.Context(), f.main, one, "hi", job.UniqueFor("event-2", time.Hour)), job.ErrSignalTooLate)
 		for _, option := range []job.Option{job.Delay(time.Hour), job.Unique("key"), job.Priority(1)} {
 			assert.ErrorContains(t, chat.Send(t.Context(), f.main, one, "hi", option), "accepts only")
 		}

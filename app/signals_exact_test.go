@@ -127,6 +127,33 @@ func TestSignal_ThatIsNeverReadBecomesADeadLetter(t *testing.T) {
 	})
 }
 
+func TestSignal_ForAWaitThatADeployHasRemovedBecomesADeadLetter(t *testing.T) {
+	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		f.start()
+		id := f.enqueue("deployed", awaitsApproval(days))
+		f.until(id, isWaiting)
+		f.define("deployed", nil)
+		f.send(id, "payment")
+		f.result(id)
+		f.deadSignals("approval", "ended without reading", 1)
+	})
+}
+
+func TestSignal_ForADebouncedEditIsNotTakenForTheDrafts(t *testing.T) {
+	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		require.NoError(t, f.control.Pause(t.Context(), signalQueue))
+		id := f.enqueue("draft", nil, job.Debounce("document", days))
+		f.send(id, "yes")
+		require.Equal(t, id, f.enqueue("edit", awaitsApproval(days), job.Debounce("document", days)))
+		require.NoError(t, f.main.Reschedule(t.Context(), id, 0))
+		f.start()
+		f.until(id, isWaiting)
+		f.send(id, "yes")
+		require.NoError(t, f.main.Reschedule(t.Context(), id, 0))
+		assert.Equal(t, "yes", f.result(id))
+	})
+}
+
 func TestSignal_CountsOnlyBeforeItsDeadline(t *testing.T) {
 	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
 		late := f.enqueue("late", awaitsApproval(days))

@@ -117,10 +117,12 @@ func TestSignal_SkipsNoBackoff(t *testing.T) {
 		require.NoError(t, f.main.Reschedule(t.Context(), id, 0))
 		f.until(id, func(info sqlq.Info) bool { return isWaiting(info) && info.Snoozes == 2 })
 		f.send(id, "yes")
-		sqltest.Eventually(t, f.db, int64(0), undelivered)
+		sqltest.Eventually(t, f.db, int64(0), undelivered+" AND snoozes = 0")
 		info := f.get(id)
 		assert.True(t, isWaiting(info) && info.Snoozes == 2, "%+v", info)
-		assert.Equal(t, `"yes"`, string(f.entry(id, "approval").Value))
+		f.define("backs off", awaitsApproval(0))
+		require.NoError(t, f.main.Reschedule(t.Context(), id, 0))
+		assert.Equal(t, "yes", f.result(id))
 	})
 }
 

@@ -15,8 +15,9 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file has the signals and messages of TestWorkflows_MatchModel: how the operator sends them, how handlers wait for
-// them, and their rules. The rules compare the accepted sends with what the waits have returned, and with the dead letters.
+// This file has the signals and messages of TestWorkflows_MatchModel: how the operator sends them, how
+// handlers wait for them, and their rules. The rules compare the accepted sends with what the waits have
+// returned, and with the dead letters.
 
 // modelSignal is a signal or a message that the operator sends. Its value is unique in its seed.
 type modelSignal struct {
@@ -246,8 +247,9 @@ func (c *modelCase) readDeadSignals(ctx context.Context, id string, causes map[s
 	return unread, nil
 }
 
-// checkSends checks that each accepted send was received once or is a dead letter with a reason, and that no message has
-// overtaken an unread one. A job that has not succeeded may keep its signals. The caller holds the mutex.
+// checkSends checks that each accepted send was received once or is a dead letter with a reason, and that no
+// message has overtaken an unread one. A job that has not succeeded may keep its signals. The caller holds
+// the mutex.
 func (c *modelCase) checkSends(ends signalEnds) {
 	receipts := map[string]int{}
 	for wait, body := range c.received {

@@ -25,6 +25,7 @@ const (
 	runningJobPause = 10 * time.Millisecond // the first pause if a worker holds the job
 	idleJobPause    = time.Second           // the first pause otherwise
 	maxWakingPause  = time.Second           // the longest pause if the job may need the signal to wake it
+	maxPushPause    = 30 * time.Second      // the longest pause if the job may begin to wait without reading its signals
 	maxSignalPause  = time.Hour
 	// keepSignals is how long a delivered signal keeps its row. Its job has a copy of the value.
 	keepSignals = time.Hour
@@ -44,6 +45,7 @@ func (h workflowHost[Q]) Accept(receiver workflow.Receiver) {
 		signal := workflow.SignalOf(receiver.Name, settle.Message{Key: d.Key, Body: d.Body, Headers: d.Headers})
 		signal.Inserted = d.Published
 		signal.Unstamped = d.Published.IsZero() && d.Snoozes == 0
+		signal.Push = !receiver.Mailbox && h.ReadableFormat(ctx) == 1
 		var progress workflow.Progress
 		signal, err := receiver.Read(signal)
 		if err == nil {
@@ -53,7 +55,7 @@ func (h workflowHost[Q]) Accept(receiver workflow.Receiver) {
 		case err == nil && progress == workflow.Received:
 			return settle.Ack()
 		case err == nil:
-			return settle.Snooze(h.signalPause(ctx, signal, progress, d.Snoozes))
+			return settle.Snooze(signalPause(signal, progress, d.Snoozes))
 		case errors.Is(err, sqlq.ErrNotFound):
 			err = settle.Permanent(fmt.Errorf("%w; the job was deleted, or the signal's key is not exactly its row id", err))
 		}
@@ -74,14 +76,16 @@ func (h workflowHost[Q]) Accept(receiver workflow.Receiver) {
 }
 
 // signalPause returns how long an unread signal is snoozed.
-func (h workflowHost[Q]) signalPause(ctx context.Context, signal workflow.Signal, progress workflow.Progress, snoozes int) time.Duration {
+func signalPause(signal workflow.Signal, progress workflow.Progress, snoozes int) time.Duration {
 	first, longest := runningJobPause, maxSignalPause
 	if progress == workflow.Unread {
 		first = idleJobPause
 	}
-	// A worker that reads only format 1 waits without reading the job's signals.
-	if progress == workflow.JobRunsAndWaits || !signal.Mailbox && h.ReadableFormat(ctx) == 1 {
+	switch {
+	case progress == workflow.JobRunsAndWaits, progress == workflow.JobRuns && signal.Push:
 		longest = maxWakingPause
+	case signal.Push:
+		longest = maxPushPause
 	}
 	return pauses.Double(first, longest, snoozes)
 }

@@ -17,9 +17,10 @@ type uniqueFinder interface {
 // Find returns the id of the job of this type that holds a key of [UniqueWhileKept] or, if there is none, of [Unique].
 // It returns sqlq.ErrNotFound if no job does. Pass the id to [Signal.Send], [Wait] or the queue's methods.
 //
-// queue is the job's queue in a queue table, or the result of its In method. Find also searches the queue that the type's
-// [Defaults] name. At REPEATABLE READ, it finds the jobs in the transaction's snapshot, and those whose ids Enqueue has
-// returned there for UniqueWhileKept. For a broker or an outbox, Find returns a permanent [errors.ErrUnsupported].
+// queue is the job's queue in a queue table, or the result of its In method. Find also searches the queue
+// that the type's [Defaults] name. At REPEATABLE READ, it finds the jobs in the transaction's snapshot, and
+// those whose ids Enqueue has returned there for UniqueWhileKept. For a broker or an outbox, Find returns a
+// permanent [errors.ErrUnsupported].
 func (t *Type[T]) Find(ctx context.Context, queue settle.Publisher, key string) (id string, err error) {
 	finder, ok := queue.(uniqueFinder)
 	if !ok {

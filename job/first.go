@@ -23,8 +23,6 @@ const (
 	maxCases               = 100
 	// longestWait is how long a job is snoozed at most for a signal, because a table cannot store every time.
 	longestWait = 365 * 24 * time.Hour
-	// skippedPage is how many rows a wait reads at a time, once the earliest one has not been for it.
-	skippedPage = 100
 )
 
 // Case is one event that [First] waits for. The Into method of a [Signal] or a [Mailbox] returns it.
@@ -68,8 +66,6 @@ func first(ctx context.Context, name, kind string, timeout time.Duration, cases 
 		entry := c.Entry
 		if entry.At.IsZero() || entry.IsOpenAwait() {
 			entry, err = c.await(ctx, job, timeout, cases)
-		} else {
-			err = c.linkDelivered(ctx)
 		}
 		if err != nil || entry.TimedOut {
 			return err
@@ -136,8 +132,8 @@ func (c *stepCall) await(ctx context.Context, job workflow.Job, timeout time.Dur
 		return entry, c.store(ctx, history.Storing(entry))
 	case stored.Name != "":
 		name, round := steplog.SplitSignalName(stored.Name)
-		entry = workflow.Signal{Name: name, Round: round, Value: stored.Value, Trace: stored.Trace}.Ends(entry, now)
-		return entry, c.store(ctx, history.Receiving(c.linkSender(entry), true, ""))
+		entry = workflow.Signal{Name: name, Round: round, Value: stored.Value}.Ends(entry, now)
+		return entry, c.store(ctx, history.Receiving(entry, true, ""))
 	}
 	signal, err := s.earliest(ctx, job, entry, cases)
 	switch {
@@ -145,7 +141,8 @@ func (c *stepCall) await(ctx context.Context, job workflow.Job, timeout time.Dur
 		return entry, err
 	case signal != nil:
 		entry = signal.Ends(entry, time.Now())
-		return entry, c.store(ctx, history.Receiving(c.linkSender(entry), !signal.Mailbox, signal.Row))
+		c.linkSender(signal)
+		return entry, c.store(ctx, history.Receiving(entry, !signal.Mailbox, signal.Row))
 	case !now.Before(entry.Until):
 		entry.TimedOut = true
 		return entry, c.store(ctx, history.Storing(entry))
@@ -166,17 +163,17 @@ func (s *stepper) earliest(ctx context.Context, job workflow.Job, wait steplog.E
 		names[i] = one.topic.Name
 	}
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	for after, limit := "", 1; ; limit = skippedPage {
+	// Each read begins with the first row, because a lower id may have committed since the previous one.
+	for limit := 1; ; limit *= 8 {
 		var page []workflow.Signal
 		err := s.retry(ctx, func(ctx context.Context) (err error) {
-			page, err = job.Unread(ctx, names, after, limit)
+			page, err = job.Unread(ctx, names, limit)
 			return err
 		})
 		if err != nil {
 			return nil, fmt.Errorf("reading the job's signals: %w", err)
 		}
 		for _, signal := range page {
-			after = signal.Row
 			i := slices.IndexFunc(cases, func(one Case) bool { return one.topic.Name == signal.Name && one.topic.Round == signal.Round })
 			if i < 0 || signal.Replaced || signal.IsLateFor(wait) {
 				continue

@@ -56,6 +56,9 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 	o := recorded(ctx, router, r.policy, tx != nil, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		if x, _ = ctx.(*execution); x != nil && x.delivery == d {
 			x.startsOnce = once
+			if err := x.fixVersion(); err != nil {
+				return r.errorOutcome(x, d, err)
+			}
 		}
 		return r.handle(ctx, tx, d)
 	})

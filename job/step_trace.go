@@ -1,12 +1,11 @@
 package job
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/settlemq/settle/internal/format/steplog"
 	"github.com/settlemq/settle/internal/hook"
-	"github.com/settlemq/settle/internal/workflow/history"
+	"github.com/settlemq/settle/internal/workflow"
 )
 
 // This file reports steps and received signals to the tracer of package settleotel.
@@ -38,21 +37,9 @@ func (c *stepCall) runTraced(ctx context.Context, run stepRunner, work stepWork)
 	return entry, err
 }
 
-// linkSender links the run to the sender of the value that a wait has received. It returns the wait as it must be
-// stored: without the sender's trace, so that no replay links to it again.
-func (c *stepCall) linkSender(wait steplog.Entry) steplog.Entry {
-	if tracer := hook.StepTracerOf(c.stepper.execution); tracer != nil && wait.Trace != "" {
-		tracer.LinkSender(cmp.Or(wait.From, wait.Name), wait.Trace)
+// linkSender links the run to the sender of the signal that a wait receives.
+func (c *stepCall) linkSender(signal *workflow.Signal) {
+	if tracer := hook.StepTracerOf(c.stepper.execution); tracer != nil && signal.Trace != "" {
+		tracer.LinkSender(signal.Entry(), signal.Trace)
 	}
-	wait.Trace = ""
-	return wait
-}
-
-// linkDelivered calls linkSender for a wait that the delivery of its signal has ended between two runs.
-func (c *stepCall) linkDelivered(ctx context.Context) error {
-	if c.Entry.Trace == "" || hook.StepTracerOf(c.stepper.execution) == nil {
-		return nil
-	}
-	c.Amend(c.linkSender(c.Entry))
-	return c.store(ctx, history.Change{})
 }

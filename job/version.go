@@ -22,11 +22,24 @@ func (e *newerVersionError) Error() string {
 // Version declares the version of a type's handler, which is 1 by default. Raise it when you change the handler's
 // steps, and keep the old steps in a branch on [VersionOf] until their jobs have finished.
 //
-// A job keeps the version of the worker that makes its first step, wait or call of VersionOf. A worker with a lower
-// version snoozes the job, and dead-letters it once it has made no progress for [Router].UnknownGrace.
+// A job keeps the version of the worker that first runs it. A worker with a lower version snoozes the job, and
+// dead-letters it after [Router].UnknownGrace. A type without Version does both only at its first step or wait. So
+// deploy Version(1) before version 2 if the handler has an effect outside a step.
 func Version(n int) Setting { return func(p *policy) { p.version = &n } }
 
 func (p *policy) declaredVersion() int { return *cmp.Or(p.version, new(1)) }
+
+// fixVersion stores or checks the job's version before its handler starts, if the type declares one.
+func (x *execution) fixVersion() error {
+	if x.policy.version == nil {
+		return nil
+	}
+	s, err := stepperOf(x)
+	if err != nil { // the job cannot have steps
+		return nil
+	}
+	return s.load(x)
+}
 
 // VersionOf returns the version of the running job, which is the same in all its runs; see [Version].
 //

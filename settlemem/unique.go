@@ -125,9 +125,9 @@ func (q *Queue) releaseKey(m *message) {
 	}
 }
 
-// FindUnique returns the Message.ID of the message that has a unique key, or [sqlq.ErrNotFound]. It searches this queue,
-// and then the queue other unless that is empty. It is meant for package job. A queue has no retention, so it never
-// frees a key with UniqueWhileKept.
+// FindUnique returns the Message.ID of the message that has a unique key, or [sqlq.ErrNotFound]. It searches
+// this queue, and then the queue other unless that is empty. It is meant for package job. A queue has no
+// retention, so it never frees a key with UniqueWhileKept.
 func (q *Queue) FindUnique(ctx context.Context, key, other string) (string, error) {
 	q.mu.Lock()
 	id, found := q.keys.kept[key]

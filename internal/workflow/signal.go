@@ -58,6 +58,7 @@ type Signal struct {
 	Sent      time.Time // Inserted by this process's clock
 	Arguments string    // see [ArgumentsHeader]
 	Trace     string    // the sender's traceparent header
+	Push      bool      // its job's worker may not read rows, so the delivery stores it in an open Await
 	Replaced  bool      // a debounce has replaced the target since; see [Signal.WasReplaced]
 }
 
@@ -139,7 +140,6 @@ func (s Signal) IsLateFor(wait steplog.Entry) bool { return s.Sent.After(wait.Un
 func (s Signal) Ends(wait steplog.Entry, now time.Time) steplog.Entry {
 	wait.Value = s.Value
 	wait.Received = now.UTC()
-	wait.Trace = s.Trace
 	if wait.Kind == steplog.First {
 		wait.From = s.Entry()
 	}

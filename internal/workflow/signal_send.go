@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,28 +72,42 @@ func (from Sender) Send(ctx context.Context, s Signal) error {
 	if err != nil {
 		return err
 	}
-	if isNew, err := s.IsNewTo(known, !target.Processed.IsZero() && target.Final != sqlq.FinalCancelled); !isNew {
-		return err
-	}
 	s.Job = target.ID
 	if len(log.Entries) == 0 && log.Rows.Count == 0 {
 		s.Arguments = digestOfArguments(target)
 	}
-	if s.Mailbox {
-		return from.sendMessage(ctx, table, rows, s)
+	switch isNew, err := s.IsNewTo(known, !target.Processed.IsZero() && target.Final != sqlq.FinalCancelled); {
+	case s.Mailbox:
+		return from.sendMessage(ctx, table, rows, s, err)
+	case !isNew:
+		return err
 	}
-	return from.sendOnce(ctx, table, s)
+	return from.sendOnce(ctx, table, target, s)
 }
 
-func (from Sender) sendMessage(ctx context.Context, table Table, rows StepRows, s Signal) error {
-	if isFull, err := rows.HasUnread(ctx, s.Job, s.Name, MaxUnread); err != nil {
-		return err
-	} else if isFull {
-		return settle.Permanent(ErrMailboxFull)
-	}
+// sendMessage sends a message to a mailbox. refusal is why its job receives no further one, or nil.
+func (from Sender) sendMessage(ctx context.Context, table Table, rows StepRows, s Signal, refusal error) error {
 	m := s.message()
 	if m.Unique = from.Unique; m.Unique.Key != "" {
 		m.Unique.Key = s.Job + " " + m.Unique.Key
+	}
+	if refusal == nil {
+		isFull, err := rows.HasUnread(ctx, s.Job, s.Name, MaxUnread)
+		if err != nil {
+			return err
+		}
+		if isFull {
+			refusal = settle.Permanent(ErrMailboxFull)
+		}
+	}
+	// The retry of an accepted message is a duplicate, even if that message has ended the job or filled the mailbox.
+	if refusal != nil {
+		if m.Unique.Key == "" {
+			return refusal
+		}
+		if isRetry, err := rows.HoldsKey(ctx, s.Name, m.Unique.Key); !isRetry {
+			return cmp.Or(err, refusal)
+		}
 	}
 	_, err := table.Enqueue(ctx, m)
 	return err
@@ -100,7 +115,7 @@ func (from Sender) sendMessage(ctx context.Context, table Table, rows StepRows, 
 
 // sendOnce sends a signal that its job has not received. The unique key finds an unread one, so that the first value to
 // commit wins.
-func (from Sender) sendOnce(ctx context.Context, table Table, s Signal) error {
+func (from Sender) sendOnce(ctx context.Context, table Table, target sqlq.Info, s Signal) error {
 	m := s.message()
 	m.Unique.Key = fmt.Sprintf("%s %x", s.Job, s.Round) // in hexadecimal, because a collation may ignore case
 	receipts, err := table.Enqueue(ctx, m)
@@ -115,7 +130,8 @@ func (from Sender) sendOnce(ctx context.Context, table Table, s Signal) error {
 	if err == nil && from.Receiver != nil {
 		first, err = from.Receiver.Read(first)
 	}
-	isReplaced := first.Arguments != "" && s.Arguments != "" && first.Arguments != s.Arguments
+	first.Inserted = holder.Published
+	isReplaced, _ := first.WasReplaced(target.Published, func() (sqlq.Info, error) { return target, nil })
 	switch {
 	// The other signal is gone, cannot be read in the transaction, or is about to become a dead letter. This one then
 	// gets a row of its own, and its delivery compares it with whatever the job receives.

@@ -15,6 +15,8 @@ type StepRows interface {
 	Latest(ctx context.Context, job, rowsID string, limit int) (entries []steplog.Entry, omitted int, err error)
 	// HasUnread reports whether a job has at least n unread messages in a mailbox.
 	HasUnread(ctx context.Context, job, mailbox string, n int) (bool, error)
+	// HoldsKey reports whether a message with a unique key was sent to a mailbox within that key's period.
+	HoldsKey(ctx context.Context, mailbox, key string) (bool, error)
 }
 
 // StepRowsOf returns the StepRows of a queue or of the result of its In method. It returns nil for any other value.

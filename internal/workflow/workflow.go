@@ -59,9 +59,9 @@ type Origin struct {
 
 // Job is the database's side of one running job. The Native value of a delivery may implement it too.
 type Job interface {
-	// Unread returns the job's first limit signals with one of the names, in the order of their row ids. If after is
-	// not empty, they follow that id. Their values are unchecked.
-	Unread(ctx context.Context, names []string, after string, limit int) ([]Signal, error)
+	// Unread returns the job's first limit signals with one of the names, in the order of their row ids. Their
+	// values are unchecked.
+	Unread(ctx context.Context, names []string, limit int) ([]Signal, error)
 	// Abandon makes the job's unread signals due, because the job is about to end. They then become dead letters.
 	Abandon(ctx context.Context) error
 	// IsOrdered reports whether the job blocks the other jobs of its key until it ends.

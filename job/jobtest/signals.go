@@ -121,10 +121,10 @@ func (f *family) indexOf(row string) int {
 	return slices.IndexFunc(f.unread, func(s unreadSignal) bool { return s.Row == row })
 }
 
-func (f *family) Unread(_ context.Context, names []string, after string, limit int) (page []workflow.Signal, err error) {
+func (f *family) Unread(_ context.Context, names []string, limit int) (page []workflow.Signal, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, s := range f.unread[f.indexOf(after)+1:] {
+	for _, s := range f.unread {
 		if len(page) == limit {
 			break
 		}

@@ -116,8 +116,11 @@ func TestVersionOf_IsThatOfTheFirstRun(t *testing.T) {
 		require.Equal(t, settle.ActionAck, r.Run().Action())
 		assert.Equal(t, want, jobtest.Result[int](r))
 	}
-	r := runnerOf(t, version, job.Version(3))
-	r.SetVersion(4)
+	r := runnerOf(t, version)
+	r.SetVersion(2)
 	assert.Equal(t, settle.ActionSnooze, r.Run().Action(), "although the handler has returned nil")
+	r = runnerOf(t, func(context.Context) (int, error) { panic("a handler without steps has started") }, job.Version(1))
+	r.SetVersion(2)
+	assert.Equal(t, settle.ActionSnooze, r.Run().Action())
 	assert.Panics(t, func() { job.Define[string]("waits", job.Version(0)) })
 }

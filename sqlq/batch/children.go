@@ -39,8 +39,8 @@ type parent struct {
 func (p *parent) IsOrdered() bool { return p.Table.FIFO }
 
 // Unread implements [workflow.Job].
-func (p *parent) Unread(ctx context.Context, names []string, after string, limit int) ([]workflow.Signal, error) {
-	return p.bs.admin.UnreadSignals(p.Values.Replace(ctx), p.Origin, names, after, limit)
+func (p *parent) Unread(ctx context.Context, names []string, limit int) ([]workflow.Signal, error) {
+	return p.bs.admin.UnreadSignals(p.Values.Replace(ctx), p.Origin, names, limit)
 }
 
 // Abandon implements [workflow.Job].

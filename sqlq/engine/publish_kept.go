@@ -102,8 +102,8 @@ func (q *Queue) finishKept(ctx context.Context, tx Execer, in *inserts, rows []o
 	return nil
 }
 
-// FindUnique returns the row id of the message that has a unique key, or [sqlq.ErrNotFound]. It searches this queue, and
-// then the queue other unless that is empty. It is meant for package job.
+// FindUnique returns the row id of the message that has a unique key, or [sqlq.ErrNotFound]. It searches this
+// queue, and then the queue other unless that is empty. It is meant for package job.
 func (q *Queue) FindUnique(ctx context.Context, key, other string) (string, error) {
 	return database.Confirm(q.db, sqlq.ErrNotFound, func(ex Execer) (string, error) { return q.PublisherIn(ex).FindUnique(ctx, key, other) })
 }

@@ -13,10 +13,14 @@ import (
 // This file declares what other packages need of the table that holds the steps of long workflows.
 
 // StepRows returns a reader for the table of steps. It is meant for package job.
-func (q *Queue) StepRows() workflow.StepRows { return admin.StepRows{Queue: q.admin, Ex: q.db.DB} }
+func (q *Queue) StepRows() workflow.StepRows { return q.stepRowsOn(q.db.DB) }
 
 // StepRows is like [Queue.StepRows], but reads in the transaction. It is meant for package job.
-func (p TxPublisher) StepRows() workflow.StepRows { return admin.StepRows{Queue: p.q.admin, Ex: p.tx} }
+func (p TxPublisher) StepRows() workflow.StepRows { return p.q.stepRowsOn(p.tx) }
+
+func (q *Queue) stepRowsOn(ex Execer) workflow.StepRows {
+	return admin.StepRows{Queue: q.admin, Ex: ex, Sibling: func(name string) *admin.Queue { return q.sibling(name).admin }}
+}
 
 // StepRowsMigrations returns the step that creates the table of steps for a job table. It is meant for package app,
 // whose Migrations include it.

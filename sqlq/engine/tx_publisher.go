@@ -35,8 +35,8 @@ func (p TxPublisher) Get(ctx context.Context, id string) (sqlq.Info, error) {
 	return p.q.GetIn(ctx, p.tx, id)
 }
 
-// GetCommitted is like [TxPublisher.Get]. On MySQL and MariaDB, it also finds and locks a message that is newer than the
-// transaction's snapshot. It is meant for package job.
+// GetCommitted is like [TxPublisher.Get]. On MySQL and MariaDB, it also finds and locks a message that is
+// newer than the transaction's snapshot. It is meant for package job.
 func (p TxPublisher) GetCommitted(ctx context.Context, id string) (sqlq.Info, error) {
 	return p.q.admin.GetCommittedIn(ctx, p.tx, id)
 }

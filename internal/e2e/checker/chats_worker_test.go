@@ -12,8 +12,9 @@ import (
 	"github.com/settlemq/settle/job"
 )
 
-// This file has the handler of the chats. Each wait of a chat names its mailbox and every signal that it still lacks, so
-// it must receive all values in the order of their sends. An outdated worker has version 1 of the type, and others version 2.
+// This file has the handler of the chats. Each wait of a chat names its mailbox and every signal that it
+// still lacks, so it must receive all values in the order of their sends. An outdated worker has version 1 of
+// the type, and others version 2.
 
 // chatLength is how many values a chat receives.
 const chatLength = 6

@@ -15,7 +15,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file has the operations that only orders get: their failed children are revived. It also deletes some orders and chats.
+// This file has the operations that only orders get: their failed children are revived. It also deletes some
+// orders and chats.
 
 func (o *flowOperator) newOrder() flowJob {
 	order := o.newFlow()

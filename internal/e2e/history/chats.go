@@ -40,7 +40,8 @@ func checkChatEnds(h *History, report report) {
 	}
 }
 
-// checkChatVersions finds a chat with the effects of two versions, and one of version 2 that an outdated worker has run.
+// checkChatVersions finds a chat with the effects of two versions, and one of version 2 that an outdated
+// worker has run.
 func checkChatVersions(h *History, report report) {
 	for _, replies := range h.subjectEvents(ChatReplied) {
 		first := &h.Events[replies[0]]

@@ -59,7 +59,6 @@ type Entry struct {
 
 	Received time.Time `json:"received,omitzero"`   // when the signal arrived
 	TimedOut bool      `json:"timed_out,omitempty"` // the wait has ended without a signal
-	Trace    string    `json:"trace,omitempty"`     // the signal's traceparent header, until a run has linked to it
 
 	// Signals and Mailboxes are what a First waits for, and From is the one that it has received. Signals are named
 	// by [SignalName].
@@ -116,7 +115,7 @@ func (e Entry) Format() int {
 // Size estimates the bytes of e as JSON in UTF-8.
 func (e Entry) Size() int {
 	const ofMembers, ofMark, ofChild = 80, 30, 30
-	size := len(e.Name) + len(e.Scope) + len(e.Parent) + len(e.Value) + len(e.Result) + len(e.Damaged) + len(e.Digest) + len(e.Trace)
+	size := len(e.Name) + len(e.Scope) + len(e.Parent) + len(e.Value) + len(e.Result) + len(e.Damaged) + len(e.Digest)
 	if e.Failure != nil {
 		size += len(e.Failure.Text)
 	}

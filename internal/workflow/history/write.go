@@ -106,7 +106,7 @@ func (h *History) sweep(r *Revision, names []string) {
 		// for [Call.RetriesWithNewKey]. Both are written again only if they shrink.
 		case e.Value != nil:
 			e.Digest = steplog.DigestOf(e.Value)
-			e.Value, e.Trace = nil, ""
+			e.Value = nil
 			r.edits[name] = &e
 		case e.Starts > 0:
 			e.Starts, e.Failure = 0, nil
@@ -155,14 +155,6 @@ func (h *History) Head() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.stored.head
-}
-
-// Amend makes the next write store e as the call's entry. Unlike a [Change], that never counts as progress.
-func (c *Call) Amend(e steplog.Entry) {
-	c.h.mu.Lock()
-	defer c.h.mu.Unlock()
-	c.Entry = e
-	c.h.names.amended[e.Name] = e
 }
 
 // Waiting returns e as a new wait stores it.

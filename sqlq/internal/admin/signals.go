@@ -29,8 +29,7 @@ type signalDelivery struct {
 	err      error // why the job will never receive it
 }
 
-// DeliverSignal makes the job of a signal due if it waits for that signal. If that wait is an Await, it also stores the
-// signal there, which saves the job a commit.
+// DeliverSignal makes the job of a signal due if it waits for that signal.
 func (q *Queue) DeliverSignal(ctx context.Context, signal workflow.Signal) (workflow.Progress, error) {
 	mine := &signalDelivery{Signal: signal}
 	alone := func() error {
@@ -110,7 +109,7 @@ func (j *jobs) deliver(ctx context.Context, tx driver.Execer, all waiters, d *si
 	if err != nil {
 		return nil
 	}
-	known, err := d.LookUp(ctx, StepRows{j.q, tx}, d.Job, w.log)
+	known, err := d.LookUp(ctx, StepRows{Queue: j.q, Ex: tx}, d.Job, w.log)
 	if err != nil {
 		return err
 	}
@@ -148,7 +147,7 @@ func (w *waiter) receive(signal workflow.Signal, known steplog.Log) (workflow.Pr
 		return 0, settle.Permanent(fmt.Errorf("%w: the deadline of the job's wait was %s", steplog.ErrTooLate, waits[0].Until.Format(time.RFC3339)))
 	}
 	w.wakes = w.wakes || slices.ContainsFunc(waits, func(e steplog.Entry) bool { return e.Waits(w.next) })
-	if !isAwait {
+	if !isAwait || !signal.Push {
 		return workflow.Unread, nil
 	}
 	log := w.log

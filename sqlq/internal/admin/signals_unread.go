@@ -55,8 +55,8 @@ func createdOf(l *schema.Layout) string {
 // UnreadSignals implements workflow.Job. One statement reads all names, so it sees them at the same time:
 //
 //	SELECT * FROM (SELECT 0, id, headers, payload, ... FROM jobs AS t WHERE msg_key = :key AND queue = :queue0
-//		AND processed_at IS NULL AND id > :after ORDER BY id LIMIT 1) AS s0 UNION ALL ...
-func (q *Queue) UnreadSignals(ctx context.Context, job workflow.Origin, names []string, after string, limit int) ([]workflow.Signal, error) {
+//		AND processed_at IS NULL ORDER BY id LIMIT 1) AS s0 UNION ALL ...
+func (q *Queue) UnreadSignals(ctx context.Context, job workflow.Origin, names []string, limit int) ([]workflow.Signal, error) {
 	j, err := q.jobsOn(ctx, q.db.DB)
 	if err != nil {
 		return nil, err
@@ -70,12 +70,6 @@ func (q *Queue) UnreadSignals(ctx context.Context, job workflow.Origin, names []
 	// Plain SQL can schedule a signal, which counts once it has been due.
 	where := fmt.Sprintf("(%s <= %s OR %s > 0 OR %s > 1)", column(schema.RoleRetryAfter), q.db.Dialect.Now(l.Column(schema.RoleRetryAfter)),
 		column(schema.RoleSnoozes), column(schema.RoleAttempt))
-	if after != "" {
-		where += fmt.Sprintf(" AND %s > %s", column(schema.RoleID), l.In(schema.RoleID, ":after"))
-		if args["after"], err = schema.ParseID(l, after); err != nil {
-			return nil, err
-		}
-	}
 	parts := make([]string, len(names))
 	for i, name := range names {
 		group := fmt.Sprint("queue", i)
@@ -194,6 +188,15 @@ func (r StepRows) HasUnread(ctx context.Context, job, mailbox string, n int) (ha
 		return err
 	})
 	return has, j.failed("counting unread messages", err)
+}
+
+// HoldsKey implements workflow.StepRows.
+func (r StepRows) HoldsKey(ctx context.Context, mailbox, key string) (bool, error) {
+	_, err := r.Sibling(workflow.SignalQueue(mailbox)).GetUniqueHoldIn(ctx, r.Ex, key)
+	if errors.Is(err, sqlq.ErrNotFound) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // checkOrdered returns an error unless the ids of a table say which of two signals is the earlier.

@@ -19,6 +19,8 @@ import (
 type StepRows struct {
 	Queue *Queue
 	Ex    driver.Execer
+	// Sibling returns another queue of the table. Only a sender needs it.
+	Sibling func(name string) *Queue
 }
 
 // Find implements workflow.StepRows.

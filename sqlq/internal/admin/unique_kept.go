@@ -140,8 +140,9 @@ func (q *Queue) LinkHold(ctx context.Context, tx driver.Execer, key schema.Store
 
 func (j *jobs) hasID() string { return j.l.Q(schema.RoleID) + " = " + j.l.In(schema.RoleID, ":id") }
 
-// KeptBy returns the id of the job that keeps a key. If there is none, it returns "", and lets a stale hold expire, so
-// that the next insert takes it over. mayBeHidden reports that tx has locked the hold, but that its snapshot may lack it.
+// KeptBy returns the id of the job that keeps a key. If there is none, it returns "", and lets a stale hold
+// expire, so that the next insert takes it over. mayBeHidden reports that tx has locked the hold, but that
+// its snapshot may lack it.
 func (q *Queue) KeptBy(ctx context.Context, tx driver.Execer, key schema.StoredKey, mayBeHidden bool) (string, error) {
 	j, err := q.anyJobsOn(ctx, tx)
 	if err != nil {
