@@ -231,8 +231,9 @@ func TestSignal_FindsItsWaitInTheRows(t *testing.T) {
 			return nil
 		}))
 		assert.Zero(t, sqltest.One[int64](t, f.db, signals))
-		err := jobtree.Reader{Jobs: f.main}.Accepts(t.Context(), &sqlq.Job{Info: f.get(id)}, jobtree.Signal{Name: "approval", Round: "early", Value: `"first"`})
-		require.ErrorIs(t, err, jobtree.ErrHasSignal)
+		repeated := &jobtree.Signal{Name: "approval", Round: "early", Value: `"first"`}
+		_, err := jobtree.Reader{Jobs: f.main}.Prepare(t.Context(), &sqlq.Job{Info: f.get(id)}, repeated)
+		require.ErrorIs(t, err, jobtree.ErrRepeated)
 
 		before := f.get(id).Steps
 		deliver := func(round string) error {
