@@ -99,7 +99,7 @@ func TestDeadLetterDelete_DeletesDescendants(t *testing.T) {
 }
 
 func TestRetention_DeletesDescendantsAndKeepsAParentWithADeadChild(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		ctx := t.Context()
 		f.define("middle", calls([]string{"leaf"}, job.To("other")))
 		done := f.enqueue("root", calls([]string{"middle"}, job.To("other")))

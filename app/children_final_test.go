@@ -41,7 +41,7 @@ func (f *flows) redriveAll(queue string) int {
 }
 
 func TestFinalCall_NeverRunsItsFailedChildrenAgain(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		ctx := t.Context()
 		f.define("label", fails)
 		f.define("ship", func(ctx context.Context, d *settle.Delivery) (string, error) {

@@ -30,7 +30,7 @@ func returnsLargeResult(context.Context, *settle.Delivery) (string, error) { ret
 func fails(context.Context, *settle.Delivery) (string, error) { return "", errBroken }
 
 func TestMap_ReturnsTheResultsOfATree(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, nil, app.Config{}, func(t *testing.T, f *flows) {
 		var leaves []string
 		want := ""
 		for i := range 30 {
@@ -95,7 +95,7 @@ func TestResume_LeavesAChildWithOneAttemptToTheOperator(t *testing.T) {
 }
 
 func TestCancel_ReachesDescendantsAndCanBeResumed(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		f.define("leaf", awaitsApproval(days))
 		f.define("middle", calls([]string{"leaf"}, job.To("other")))
 		id := f.enqueue("root", calls([]string{"middle"}))
@@ -184,7 +184,7 @@ func TestDeleteJobs_OfCompletedJobsKeepsTheChildrenOfAWaitingParent(t *testing.T
 }
 
 func TestDeleteJobs_ErasesDescendantsAndSignals(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		running, release := make(chan struct{}), make(chan struct{})
 		f.define("leaf", func(ctx context.Context, _ *settle.Delivery) (string, error) {
 			close(running)

@@ -47,6 +47,7 @@ func TestDeleteJobs_CoversTheTableInOneTransaction(t *testing.T) {
 	})
 	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			dsn := sqltest.NewDatabase(t, kind)
 			pool, err := sql.Open("mysql", dsn)
 			require.NoError(t, err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -21,7 +22,12 @@ import (
 
 // eachMailboxFlows is eachFlows with a second signal and a mailbox.
 func eachMailboxFlows(t *testing.T, c app.Config, test func(*testing.T, *flows)) {
-	eachFlows(t, c, func(t *testing.T, f *flows) {
+	eachMailboxFlowsIn(t, sqltest.ExtendedOnMySQL, c, test)
+}
+
+// eachMailboxFlowsIn is like eachMailboxFlows, with other tiers for the databases.
+func eachMailboxFlowsIn(t *testing.T, tiers services.Tiers, c app.Config, test func(*testing.T, *flows)) {
+	eachFlowsIn(t, tiers, c, func(t *testing.T, f *flows) {
 		f.Router.Use(refusal, chat)
 		require.NoError(t, f.migrate(t.Context()))
 		test(t, f)
@@ -116,7 +122,7 @@ func TestFirst_ReplacesAnAwaitInADeploy(t *testing.T) {
 
 func TestMailbox_KeepsTheOrderOfEachSender(t *testing.T) {
 	const senders, each = 3, 25
-	eachMailboxFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachMailboxFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		id := f.enqueue("listens", listens)
 		f.start()
 		var sending sync.WaitGroup

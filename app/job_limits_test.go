@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
@@ -36,6 +37,7 @@ func TestJobType_RaisesTheLimitsOfItsQueue(t *testing.T) {
 	})
 	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			services.Extended(t)
 			db, err := mysql.Open(sqltest.NewDatabase(t, kind), mysql.Options{})
 			require.NoError(t, err)
 			defer db.Close()

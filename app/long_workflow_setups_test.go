@@ -138,6 +138,7 @@ func TestLongWorkflow_NeedsPrivilegesOnTheTableOfSteps(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			f, administer := restrictedFlows(t, kind, app.Config{})
 			administer("REVOKE INSERT, DELETE ON jobs_steps FROM ACCOUNT")
@@ -168,6 +169,7 @@ func TestLongWorkflow_RespectsThePacketLimit(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			t.Parallel()
 			config, err := mysqldriver.ParseDSN(sqltest.NewDatabase(t, kind))
 			require.NoError(t, err)
@@ -250,6 +252,7 @@ func TestStepTx_StoresLargeResultsInRows(t *testing.T) {
 	})
 	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			db := openMySQLAt(t, sqltest.NewDatabase(t, kind))
 			commitsRowsWithItsWrites(t, newFlows(t, db, app.Config{}), db, nothing)
 		})

@@ -61,7 +61,7 @@ func countRows(id string) string {
 func (f *flows) rows(id string) int64 { return sqltest.One[int64](f.t, f.db, countRows(id)) }
 
 func TestLongWorkflow_ReplaysLargeSteps(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		var calls atomic.Int64
 		cyrillic := strings.Repeat("я", 200_000)
 		id := f.enqueue("agent", func(ctx context.Context, d *settle.Delivery) (string, error) {
@@ -285,7 +285,7 @@ func TestDeleteJobs_DeletesTheRowsOfSteps(t *testing.T) {
 }
 
 func TestSweep_DeletesOnlyTheRowsThatNoJobUses(t *testing.T) {
-	eachFlows(t, app.Config{KeepCompleted: time.Second}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{KeepCompleted: time.Second}, func(t *testing.T, f *flows) {
 		ids := map[string]string{}
 		for _, name := range []string{"waiting", "deleted", "reset", "unreadable"} {
 			ids[name] = f.enqueue(name, withRows(awaitsApproval(time.Hour)))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -25,7 +26,10 @@ func TestMissingTable_NamesThePrefixOfTheService(t *testing.T) {
 		testMissingPrefix(t, openPostgresAt(t, sqltest.NewDatabase(t, sqltest.Postgres)))
 	})
 	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
-		t.Run(kind, func(t *testing.T) { testMissingPrefix(t, openMySQLAt(t, sqltest.NewDatabase(t, kind))) })
+		t.Run(kind, func(t *testing.T) {
+			services.Extended(t)
+			testMissingPrefix(t, openMySQLAt(t, sqltest.NewDatabase(t, kind)))
+		})
 	}
 }
 

@@ -284,7 +284,7 @@ func TestSignal_TypedByAPersonNeedsEveryField(t *testing.T) {
 }
 
 func TestSignal_KeyMustBeExactlyTheID(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		id := f.enqueue("waits", awaitsApproval(days))
 		f.start()
 		f.until(id, isWaiting)

@@ -37,7 +37,7 @@ func (f *flows) insertSignal(id, body string) {
 }
 
 func TestSignal_WakesItsJobAndKeepsTheFirstValue(t *testing.T) {
-	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+	eachFlowsIn(t, sqltest.ExtendedOnMariaDB, app.Config{}, func(t *testing.T, f *flows) {
 		early := f.enqueue("early", awaitsApproval(days))
 		f.send(early, "first")
 		f.send(early, "first")

@@ -38,11 +38,17 @@ type keyedFlows struct {
 
 // eachKeyedFlows is like eachFlows. Its consumers sweep the holds of keys about once a second.
 func eachKeyedFlows(t *testing.T, test func(*testing.T, keyedFlows)) {
+	eachKeyedFlowsIn(t, sqltest.ExtendedOnMySQL, test)
+}
+
+// eachKeyedFlowsIn is like eachKeyedFlows, with other tiers for the databases.
+func eachKeyedFlowsIn(t *testing.T, tiers services.Tiers, test func(*testing.T, keyedFlows)) {
 	const poll, wrapped = 10 * time.Millisecond, "wrapped"
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB, wrapped} {
 		t.Run(kind, func(t *testing.T) {
-			if kind == sqltest.MariaDB || kind == wrapped {
+			tiers.Declare(t, kind)
+			if kind == wrapped {
 				services.Extended(t)
 			}
 			t.Parallel()
@@ -124,7 +130,7 @@ func startAndSignal(ctx context.Context, queue settle.Publisher, key string) (st
 }
 
 func TestUniqueWhileKept_LastsInEveryState(t *testing.T) {
-	eachKeyedFlows(t, func(t *testing.T, f keyedFlows) {
+	eachKeyedFlowsIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, f keyedFlows) {
 		ctx := t.Context()
 		done := f.enqueueKept("done", nil)
 		waiting := f.enqueueKept("waiting", awaitsApproval(days))
@@ -270,7 +276,7 @@ func TestUniqueWhileKept_ConcurrentStartersShareOneJob(t *testing.T) {
 }
 
 func TestUniqueWhileKept_ReachesAJobThatIsNewerThanTheTransaction(t *testing.T) {
-	eachKeyedFlows(t, func(t *testing.T, f keyedFlows) {
+	eachKeyedFlowsIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, f keyedFlows) {
 		if f.db.OneWriter {
 			t.Skip("no other transaction commits meanwhile")
 		}

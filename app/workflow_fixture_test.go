@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/format/steplog"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -50,9 +51,15 @@ type flows struct {
 
 // eachFlows runs a test on every database, with an app that is migrated but not started.
 func eachFlows(t *testing.T, c app.Config, test func(*testing.T, *flows)) {
+	eachFlowsIn(t, sqltest.ExtendedOnMySQL, c, test)
+}
+
+// eachFlowsIn is like eachFlows, with other tiers for the databases.
+func eachFlowsIn(t *testing.T, tiers services.Tiers, c app.Config, test func(*testing.T, *flows)) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel()
 			switch kind {
 			case sqltest.SQLite:

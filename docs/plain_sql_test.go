@@ -27,6 +27,7 @@ func TestPlainSQL_EnqueuesATypedUniqueJob(t *testing.T) {
 	welcome := job.Define[email]("email.welcome")
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB, sqltest.SQLite} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			t.Parallel()
 			db := openDatabase(t, kind)
 			emails := sqltest.Create(t, db, sqlq.Jobs("jobs", "emails"))

@@ -29,6 +29,7 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	t.Parallel()
 	for kind := range opens {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			url := sqltest.NewDatabase(t, kind)
 			s := runService(t, buildService(t, kind), "DATABASE_URL="+url)
 			s.signUp()
@@ -48,6 +49,7 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 }
 
 func TestProduction_TwoServicesShareAnApplicationsDatabase(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := sqltest.NewDatabase(t, sqltest.Postgres)
 	program := buildService(t, sqltest.Postgres)

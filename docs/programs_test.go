@@ -26,6 +26,9 @@ var opens = map[string]string{sqltest.Postgres: "postgres.Open(", sqltest.MySQL:
 func TestPrograms_BuildAndPrintTheirOutput(t *testing.T) {
 	for _, page := range []string{"../README.md", "tutorial.md"} {
 		t.Run(filepath.Base(page), func(t *testing.T) {
+			if page == "tutorial.md" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			dir := t.TempDir()
 			built := false

@@ -22,6 +22,7 @@ func TestPlainSQL_SendsASignal(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB, sqltest.SQLite} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			t.Parallel()
 			switch dsn := sqltest.NewDatabase(t, kind); kind {
 			case sqltest.Postgres:

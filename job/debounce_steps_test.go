@@ -88,6 +88,7 @@ func TestDebounce_SupersedesAFailingJobThatWaitsInPlace(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			table := sqlq.Jobs("jobs", "default")
 			table.Priority = ""
 			table.FIFO = true

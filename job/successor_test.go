@@ -35,6 +35,7 @@ func TestEnqueue_RejectsASuccessorWithTheJobsOwnKey(t *testing.T) {
 	}
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			table := sqlq.Jobs("jobs", "default")
 			if kind == sqltest.SQLite { // a table without the record
 				table = sqlq.Standard("jobs", "default")
@@ -84,6 +85,7 @@ func successorResult(err error) string {
 func TestEnqueue_RejectsASuccessorOnlyInTheJobsOwnTable(t *testing.T) {
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			url := sqltest.NewDatabase(t, kind)
 			own := openTableAt(t, kind, url, sqlq.Jobs("jobs", "default")).queue
 			other := openTableAt(t, kind, url, sqlq.Jobs("archive", "default")).queue

@@ -52,6 +52,7 @@ func TestUniqueKey_SeparatesTypesAndFindsEarlierKeys(t *testing.T) {
 	}
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			db := open(t, kind)
 			box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{})
 			require.NoError(t, box.CreateTable(t.Context()))

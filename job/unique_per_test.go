@@ -57,6 +57,7 @@ func TestUniquePer_UsesThePeriodOfTheDueTime(t *testing.T) {
 func TestUniquePer_OutlivesTheJob(t *testing.T) {
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			q := open(t, kind).queue
 			nine := time.Date(2020, 1, 1, 9, 0, 0, 0, time.UTC)
 			hourly := job.UniquePer("k", time.Hour)

@@ -170,6 +170,7 @@ func TestPublisher_AbandonedRecordsBlockOnlyTheirPartition(t *testing.T) {
 }
 
 func TestPublisher_BlockedPartitionFailsOnlyItsMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := newStuckPartition(c, true, kgo.MaxBufferedRecords(2))

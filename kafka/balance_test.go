@@ -118,6 +118,7 @@ func (c withoutRange) Write(request []byte) (int, error) {
 }
 
 func TestBalance_WarnsAndConsumesWithTheUniformAssignor(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for hint, edit := range map[string]func(*cluster, *Subscription){
 		"group.consumer.assignors": func(c *cluster, s *Subscription) {

@@ -70,6 +70,7 @@ func (c *cluster) asOperator(topic, group string, edits ...func(*Config)) *Subsc
 }
 
 func TestCheckpoints_FollowAReplayAndARepair(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, setUp := range map[string]func(*cluster) *Subscription{
 		"own topic":     func(c *cluster) *Subscription { return c.smallJobs(1) },

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // watchedConn calls written before each write.
@@ -76,6 +77,7 @@ func TestClaims_KeepOtherProcessesFromADeadLetterThatIsBeingRedriven(t *testing.
 }
 
 func TestClaims_LetOneOfSeveralEditsWin(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const processes = 3
 	c := newCluster(t)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // rewritingAll is like rewriting, for several kinds of request.
@@ -78,6 +79,7 @@ func TestCoordinator_ElectionKeepsTheSessionAndItsHandlers(t *testing.T) {
 }
 
 func TestCoordinator_RemovesAMemberThatCouldNotLeave(t *testing.T) {
+	services.Extended(t)
 	bothProtocols(t, func(t *testing.T, c *cluster, protocol Protocol) {
 		s := c.subscription(1)
 		s.Protocol = protocol

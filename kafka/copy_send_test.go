@@ -276,6 +276,9 @@ func TestDepth_FailsInsteadOfOmittingALeaderlessTopic(t *testing.T) {
 	c.createTopic(dead+removedSuffix, 1, "cleanup.policy=compact")
 	for name, topic := range map[string]string{"retry": s.RetryTopic, "dead letters": dead, "markers": dead + removedSuffix} {
 		t.Run(name, func(t *testing.T) {
+			if name != "retry" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			c := newCluster(t)
 			fault := &topicFault{kind: "leaderless", topics: []string{topic}}

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // The stored format is a promise: never change these strings. Earlier releases read them as the same
@@ -105,6 +106,7 @@ func TestCrashes_AreCountedAndCleanStopsAreNot(t *testing.T) {
 }
 
 func TestCrashes_DeferredRecordMovesToTheRetryTopicWithItsCount(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

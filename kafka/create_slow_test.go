@@ -37,6 +37,7 @@ func (c *cluster) slowMetadata(suffix string, tries int32) func(*Config) {
 }
 
 func TestCreateTopics_StartWaitsForASlowBroker(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	// One Open tries to create the checkpoint topic twice, and each other topic once.
 	for suffix, tries := range map[string]int32{".redrive": 2, ".dead": 2, ".checkpoints": 3} {

@@ -62,6 +62,9 @@ func TestDeadLetters_ListInTimeOrderAndHideRemoved(t *testing.T) {
 	t.Parallel()
 	for _, partitions := range []int{1, 3} {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
+			if partitions == 1 {
+				services.Extended(t)
+			}
 			t.Parallel()
 			c := newCluster(t)
 			dead := c.topic(partitions)
@@ -136,6 +139,7 @@ func TestDeadLetters_RedriveKeepsTheRecord(t *testing.T) {
 }
 
 func TestDeadLetters_ConcurrentRedrivesSendOnce(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	origin := c.topic(1)

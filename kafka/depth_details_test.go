@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backend"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestBacklogSplit_SeparatesDelayedRecordsFromDueOnes(t *testing.T) {
@@ -35,6 +36,7 @@ func TestBacklogSplit_SeparatesDelayedRecordsFromDueOnes(t *testing.T) {
 }
 
 func TestDetailedDepth_NeedsOnlyDescribeExceptForTheAge(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

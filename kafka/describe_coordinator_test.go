@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // noCoordinator answers FindCoordinator requests as a new cluster does while it creates its offsets topic.
@@ -53,6 +54,7 @@ func (c *noCoordinator) Read(p []byte) (int, error) {
 }
 
 func TestPartitions_WaitForTheCoordinator(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -72,6 +73,7 @@ func TestPartitions_ShowOwnersBacklogAndWaitingRecords(t *testing.T) {
 }
 
 func TestDepth_IsReportedWithoutPermissionOnTheMarkers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

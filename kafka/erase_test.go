@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // deleteLetters deletes the dead letters with the given IDs, or all of them.
@@ -44,6 +45,7 @@ func TestDelete_TruncatesUpToTheOldestRemainingDeadLetter(t *testing.T) {
 }
 
 func TestDelete_TruncatesEachPartitionAcrossTransactionMarkers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	dead := c.topic(2)

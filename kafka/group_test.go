@@ -11,9 +11,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestRevocation_CancelledBatchSpendsNoAttemptOnAnyPartition(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(2)
@@ -42,6 +44,7 @@ func TestRevocation_CancelledBatchSpendsNoAttemptOnAnyPartition(t *testing.T) {
 }
 
 func TestFromNow_SkipsNothingOnAPartitionThatWasAddedWhileItRan(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq/inbox"
 )
 
@@ -85,6 +86,7 @@ func TestInbox_HandlesEveryRecordThatInheritsAnID(t *testing.T) {
 }
 
 func TestID_SurvivesARetryCopyAndAnEditedRedrive(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

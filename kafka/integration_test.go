@@ -22,6 +22,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/health"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
@@ -85,6 +86,7 @@ func (c *cluster) awaitDead(q deadletter.Queue, n int) (letters []*deadletter.Le
 var chargeJob = job.Define[int]("kafka.charge", job.MaxAttempts(2), job.Backoff(settle.Backoff{Base: time.Millisecond, Max: time.Millisecond}))
 
 func TestTypedJobs_RetryAndDeadLetter(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	b := c.broker()
@@ -152,6 +154,7 @@ func TestOutbox_RelaysInOrderAndDeadLettersARejectedMessage(t *testing.T) {
 }
 
 func TestInbox_AppliesEachMessageOnce(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	b := c.broker()
@@ -190,6 +193,7 @@ func TestInbox_AppliesEachMessageOnce(t *testing.T) {
 }
 
 func TestControl_PausesAndLimitsAllProcesses(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	topic := c.topic(4)
@@ -237,6 +241,9 @@ func TestRedrive_ReachesOnlyTheGroupThatFailed(t *testing.T) {
 	t.Parallel()
 	for _, viaRetryTopic := range []bool{false, true} {
 		t.Run(fmt.Sprint("retry topic ", viaRetryTopic), func(t *testing.T) {
+			if viaRetryTopic {
+				services.Extended(t)
+			}
 			t.Parallel()
 			c := newCluster(t)
 			b := c.broker()
@@ -280,6 +287,7 @@ func TestRedrive_ReachesOnlyTheGroupThatFailed(t *testing.T) {
 }
 
 func TestWebUIAndHealth_ShowTheSubscription(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	b := c.broker()

@@ -95,6 +95,7 @@ func TestMaxWaitingBytes_OverflowsIntoTheRetryTopic(t *testing.T) {
 }
 
 func TestMaxWaitingBytes_DoesNotPauseAPartitionWithARetryTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // rejectFirst dead-letters the first record of each partition.
@@ -45,6 +46,7 @@ func TestDeadLetter_WithoutATopicStaysAndBlocksNothing(t *testing.T) {
 }
 
 func TestDeadLetter_WithoutATopicBlocksOnlyItsKey(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 const uncheckedWarning = "cannot check whether the topic is compacted"
@@ -80,6 +81,7 @@ func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
 }
 
 func TestRedrive_WarnsIfCompactionCannotBeChecked(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	origin := c.topic(1)
@@ -125,6 +127,9 @@ func TestRedrive_ReturnsToTheOriginalPartition(t *testing.T) {
 	t.Parallel()
 	for name, options := range map[string][]kgo.Opt{"default": nil, "sticky": {kgo.RecordPartitioner(kgo.StickyKeyPartitioner(nil))}} {
 		t.Run(name, func(t *testing.T) {
+			if name != "default" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			c := newCluster(t)
 			origin := c.topic(3)
@@ -194,6 +199,9 @@ func TestRedriveTopic_IsAssignedWithItsSourcePartitions(t *testing.T) {
 	t.Parallel()
 	for name, protocol := range map[string]Protocol{"classic": ClassicProtocol, "consumer": ConsumerProtocol} {
 		t.Run(name, func(t *testing.T) {
+			if protocol == ConsumerProtocol {
+				services.Extended(t)
+			}
 			t.Parallel()
 			c := newCluster(t)
 			s := c.subscription(3)
@@ -239,6 +247,7 @@ func TestRedriveTopic_IsCheckedAtStart(t *testing.T) {
 }
 
 func TestRedriveTopic_FollowsTheCurrentSetting(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := Subscription{Broker: c.broker(), Topic: c.topic(1), Group: "billing", RedriveTopic: c.topic(1)}

@@ -32,6 +32,7 @@ func (c *cluster) fillOldCopies(s Subscription, n int) (due int64) {
 }
 
 func TestRetention_RenewsOldCopiesAlsoBehindAFullLedger(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const n = 1000
 	c := newCluster(t)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // stopGroup stops the only consumer of a group, and waits until the broker knows.
@@ -96,6 +97,7 @@ func TestRepair_SkipsAnUnreadRecordAndKeepsEarlierOnes(t *testing.T) {
 }
 
 func TestRepair_UnblocksAnOrderedPartition(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
@@ -112,6 +114,7 @@ func TestRepair_UnblocksAnOrderedPartition(t *testing.T) {
 }
 
 func TestRepair_KeepsCrashCounts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
@@ -128,6 +131,7 @@ func TestRepair_KeepsCrashCounts(t *testing.T) {
 
 // The operator names the retry topic as an ordinary topic, as the command does.
 func TestRepair_ChangesCopiesInTheRetryTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

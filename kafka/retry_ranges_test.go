@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestRanges_DivideEveryPartitionCount(t *testing.T) {
@@ -88,6 +89,7 @@ func TestRetryTopic_ShortRetryDoesNotWaitForLongOnes(t *testing.T) {
 }
 
 func TestRetryTopic_RecordsThatKeepFailingLetOthersPass(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.jobs(c.broker(), c.topic(1))

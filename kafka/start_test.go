@@ -120,6 +120,9 @@ func TestFromNow_SkipsNothingOnAPartitionThatWasAddedDuringAStop(t *testing.T) {
 		"prepared": func(c *cluster, s Subscription) { require.NoError(c.t, s.Prepare(c.ctx(), settle.Options{})) },
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "consumed" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			c := newCluster(t)
 			s := c.subscription(1)
@@ -138,6 +141,7 @@ func TestFromNow_SkipsNothingOnAPartitionThatWasAddedDuringAStop(t *testing.T) {
 }
 
 func TestFromNow_ReplaysNothingInAnExistingGroupOrAnAddedTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(2)

@@ -79,6 +79,7 @@ func TestRetryTopic_DeliversCopiesFromARemovedTopic(t *testing.T) {
 }
 
 func TestRetryTopic_DeliversCopiesFromATopicThatTheGroupHasLeft(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

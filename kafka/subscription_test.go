@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestSubscription_CheckNamesTheFix(t *testing.T) {
@@ -91,6 +92,7 @@ func TestOrderByPartition_BlocksOnlyItsPartitionAndReportsIt(t *testing.T) {
 }
 
 func TestOrderByPartition_RedriveTakesTheNextTurn(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

@@ -24,6 +24,9 @@ func TestHosts_OneAvailableHostIsEnough(t *testing.T) {
 		"the second is down": func(dead, alive string) string { return "pulsar://" + alive + "," + dead },
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "the first is down" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.topic(2, subscriptionName)
@@ -47,6 +50,7 @@ func TestHosts_OneAvailableHostIsEnough(t *testing.T) {
 // The host in use goes down as the other comes up, and then the reverse. Consumers and publishers
 // follow, and no message is lost.
 func TestHosts_FailOverAndBack(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

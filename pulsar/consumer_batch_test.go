@@ -44,6 +44,7 @@ func TestBatch_DeadLettersOnlyTheFailingMessage(t *testing.T) {
 // Half of a batch is acknowledged, and the next session receives only the other half. This needs a
 // broker that tracks acks by batch index, as the test server does.
 func TestBatch_RedeliversOnlyUnackedMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -136,6 +137,7 @@ func TestSubscription_TypeCanChangeWhileIdle(t *testing.T) {
 
 // Deleting a topic ends the session. Consumption resumes once the topic exists again.
 func TestDeletedTopic_EndsSession(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

@@ -78,6 +78,9 @@ func TestMaxCrashes_DeadLettersOnlyTheKiller(t *testing.T) {
 	t.Parallel()
 	for kind, partitions := range map[Type]int{Shared: 0, KeyShared: 2} {
 		t.Run(kind.String(), func(t *testing.T) {
+			if kind != Shared {
+				services.Extended(t)
+			}
 			t.Parallel()
 			f := newCrashFixture(t, partitions)
 			f.kind = kind
@@ -135,6 +138,7 @@ func TestMaxCrashes_RollingDeployWritesNoCounts(t *testing.T) {
 }
 
 func TestMaxCrashes_RunningSessionSeesCounts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newCrashFixture(t, 0, "m")
 	kill(f.open())
@@ -166,6 +170,7 @@ func TestMaxCrashes_SettlementTakesCountBack(t *testing.T) {
 }
 
 func TestMaxCrashes_AckTimeoutIsNoCrash(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newCrashFixture(t, 0, "m")
 	f.ackTimeout = ackTimeout
@@ -178,6 +183,7 @@ func TestMaxCrashes_AckTimeoutIsNoCrash(t *testing.T) {
 
 // One crash affects only the head of a backlog. The window grows if the next crash lies beyond it.
 func TestMaxCrashes_Window(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newCrashFixture(t, 0, numbered(30)...)
 	c := f.open()
@@ -206,6 +212,7 @@ func TestMaxCrashes_RejectsUnsupportedSubscriptions(t *testing.T) {
 }
 
 func TestMaxCrashes_Permissions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	namespace := v.namespace(false, true)

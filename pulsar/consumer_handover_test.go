@@ -14,6 +14,7 @@ import (
 
 // A worker that waits for a rate limit or a breaker can release a delivery before Stop is called.
 func TestRelease_SpendsNoAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -33,6 +34,7 @@ func TestRelease_SpendsNoAttempt(t *testing.T) {
 
 // Without priority levels the broker picks by a hash of the names, or by their order on partitions.
 func TestFailover_NewConsumerTakesNothingOver(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, partitions := range []int{0, 1} {

@@ -72,6 +72,7 @@ func (v *server) proxied(change ...func(*Config)) (*Broker, *faults.Line) {
 // would reconnect and send the old ack, which would settle that consumer's delivery. Here the
 // settlement fails with ErrSessionLost and has no effect.
 func TestSettle_AfterSessionLossHasNoEffect(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

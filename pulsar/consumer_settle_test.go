@@ -28,6 +28,9 @@ func TestRetry_CountsAttemptsPerMessage(t *testing.T) {
 		"shared": {Shared, 0}, "shared, batches": {Shared, 20}, "key shared": {KeyShared, 0}, "key shared, batches": {KeyShared, 20},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if c.kind != Shared {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
@@ -281,6 +284,7 @@ func TestDeadLetter_KeepsFieldsAndSurvivesUnload(t *testing.T) {
 // The source opens although a consumer of another type is connected to the dead-letter
 // subscription.
 func TestDeadLetterSubscription_InUseWithAnotherType(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -356,6 +360,9 @@ func TestAckTimeout_RevokesHangingHandler(t *testing.T) {
 		"shared": {Shared, false, 0}, "shared, batches": {Shared, false, 5}, "exclusive, copies": {Exclusive, true, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "shared" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)

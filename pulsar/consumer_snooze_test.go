@@ -109,6 +109,7 @@ func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 }
 
 func TestSnooze_RejectedCopy(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

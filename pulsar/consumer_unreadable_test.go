@@ -33,6 +33,7 @@ func (v *server) sendCorrupt(topic string) {
 }
 
 func TestEmptyMessage_OfAnotherClientIsDelivered(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -46,6 +47,9 @@ func TestUnreadableMessage_StaysAndIsReported(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
 		t.Run(kind.String(), func(t *testing.T) {
+			if kind != Shared {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.topic(0, subscriptionName)
@@ -68,6 +72,7 @@ func TestUnreadableMessage_StaysAndIsReported(t *testing.T) {
 
 // A session briefly joins the subscription of the dead-letter topic, and the library prefetches from it.
 func TestUnreadableMessage_StaysInDeadLetterTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	dead, _ := fullName(v.topic(0, subscriptionName))

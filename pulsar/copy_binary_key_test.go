@@ -78,6 +78,7 @@ func TestCopies_KeepBinaryKeyFlag(t *testing.T) {
 
 // Reading the key flag takes longer than one settlement waits. A later call gets the result.
 func TestHasBinaryKey_CompletesOnSlowBroker(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	m := &message{topic: ordersTopic, id: idAt(3, 7), key: "order123", properties: map[string]string{PropertyOriginID: "1:1:0"}}
 	metadata := withNumber(nil, metaBinaryKey, 1)

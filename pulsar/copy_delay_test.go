@@ -108,6 +108,7 @@ func TestDurableDelays_WaitInBroker(t *testing.T) {
 }
 
 func TestDurableDelays_SkippedByOtherSubscriptions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -148,6 +149,7 @@ func TestDurableDelays_DelayedDeliveryDisabled(t *testing.T) {
 }
 
 func TestDurableDelays_AboveTopicLimitWaitInProcess(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -224,6 +226,7 @@ func TestDurableDelays_EqualDelaysDoNotStallReloadedTopic(t *testing.T) {
 }
 
 func TestDurableDelays_NeedProducePermission(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.namespace(false, true) + "/orders"

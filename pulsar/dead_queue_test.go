@@ -117,6 +117,7 @@ func TestRedrive_ReachesOnlyOriginalSubscription(t *testing.T) {
 
 // If a subscription consumes a single partition, its dead letters are redriven to that partition.
 func TestRedrive_ReturnsToConsumedPartition(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	part := v.topic(4, "") + "-partition-3"
@@ -369,6 +370,7 @@ func TestRedrive_KeepsEveryField(t *testing.T) {
 // A slow broker reports a backlog of three only after stallTime. The walk keeps waiting for those
 // dead letters, and does not treat the delay as a stall.
 func TestDeadLetters_WalkWaitsForSlowBroker(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	b := slowBroker(t, stallTime/2, frame(commandStatsAnswer, withNumber(nil, statsBacklog, 3)), frame(commandLastAnswer, nil), subscribed)
 	dead := &deadLetters{broker: b, topic: "dead", subscription: "billing"}

@@ -200,6 +200,7 @@ func TestRedrive_ToAllSubscriptionsNeedsConfirmation(t *testing.T) {
 }
 
 func TestDeadLetters_ReadingCreatesNoSubscriptionOnOtherPartitions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(3, "")
@@ -351,6 +352,7 @@ func TestDeadLetters_InterruptedRedriveFailsAndLosesNothing(t *testing.T) {
 }
 
 func TestOpen_CompactionCheckIsSilentWithDocumentedPermissions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, partitions := range []int{0, 2} {
 		g := newDeadFixture(t, partitions)

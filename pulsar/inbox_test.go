@@ -19,6 +19,7 @@ import (
 // With package inbox, each message changes the database once. The test covers messages that are
 // published twice with one ID, and retried messages without a publisher's ID.
 func TestInbox_AppliesEachMessageOnce(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	b := v.broker()

@@ -47,6 +47,9 @@ func TestOutbox_RejectedRecordDoesNotBlockOthers(t *testing.T) {
 		"another schema":     {func(m *settle.Message) { m.To = typed }, "schema"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "too large" {
+				services.Extended(t)
+			}
 			v := v.in(t)
 			good := topic(v, strings.ReplaceAll(name, " ", "-"))
 			v.do(http.MethodPost, path(good)+"/maxMessageSize", 1000)

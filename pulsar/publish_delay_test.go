@@ -19,6 +19,9 @@ func TestDelay_NeverEndsEarly(t *testing.T) {
 	const delay = 700 * time.Millisecond
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
 		t.Run(kind.String(), func(t *testing.T) {
+			if kind == KeyShared || kind == Failover {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			s := &Subscription{Broker: v.broker(), Topic: v.topic(0, subscriptionName), SubscriptionName: subscriptionName, Type: kind}
@@ -44,6 +47,7 @@ func TestDelay_NeverEndsEarly(t *testing.T) {
 }
 
 func TestDelay_OfJobNeverEndsEarly(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const delay = 700 * time.Millisecond
 	v := serverOf(t, services.Pulsar)

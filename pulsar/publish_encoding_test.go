@@ -106,6 +106,7 @@ func TestPublisher_CarriesContentEncodingAndReplyTo(t *testing.T) {
 
 // The proxy announces a smaller limit than the broker's 5 MiB.
 func TestPublisher_UsesLimitOfBrokerBehindProxy(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	url := mockProxy{to: v, limit: 1 << 20}.listen(t)

@@ -34,6 +34,9 @@ func TestFirstPublish_WaitsUntilBrokerIsReady(t *testing.T) {
 		"TooManyRequests": tooManyRequests,
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "ServiceNotReady" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.topic(0, subscriptionName)
@@ -51,6 +54,7 @@ func TestFirstPublish_WaitsUntilBrokerIsReady(t *testing.T) {
 }
 
 func TestFirstPublish_SurvivesClosedConnection(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")

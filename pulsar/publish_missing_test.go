@@ -61,6 +61,7 @@ func TestPublisher_DoesNotRecreateDeletedTopic(t *testing.T) {
 }
 
 func TestPublisher_FindsTopicWithOnlyProducePermission(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)

@@ -43,6 +43,9 @@ func TestPublish_TopicRejectsOneMessage(t *testing.T) {
 	v.setMaxMessageSize(topic, 1000)
 	for name, batch := range map[string]int{"alone": 0, "batches": 2} {
 		t.Run(name, func(t *testing.T) {
+			if batch == 0 {
+				services.Extended(t)
+			}
 			p := inBatches(v.in(t).broker(), topic, batch)
 			large := settle.Message{Body: []byte(strings.Repeat("x", 5000))}
 			small := settle.Message{Body: []byte("small")}

@@ -68,6 +68,7 @@ func TestPublish_CarriesEveryField(t *testing.T) {
 // A Shared subscription receives a delayed message no earlier than its due time. The broker's tick
 // can make it late.
 func TestPublish_DelayedMessageIsNotEarly(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -314,6 +315,9 @@ func TestPublish_RoutesByKey(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range map[string]int{"alone": 0, "batches": 10} {
 		t.Run(name, func(t *testing.T) {
+			if batch == 0 {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(4, subscriptionName)

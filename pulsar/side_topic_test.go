@@ -287,6 +287,7 @@ func TestSideTopic_UnavailableLater(t *testing.T) {
 }
 
 func TestRetryTopic_UnloadRevokesOnlyRetries(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newSideFixture(t)
 	f.run()

@@ -33,6 +33,9 @@ func TestDeletedTopic_IsReported(t *testing.T) {
 		"one, on 3.0": {services.Pulsar30, 0}, "in partitions, on 3.0": {services.Pulsar30, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if c.partitions > 0 {
+				services.Extended(t)
+			}
 			v := serverOf(t, c.service)
 			partitions := c.partitions
 			topic := v.topic(partitions, subscriptionName)
@@ -214,6 +217,7 @@ func TestUnloadedTopic_IsNotReportedAsDeleted(t *testing.T) {
 // The broker removes the subscription of a check after it has responded. A subscription that is joined
 // meanwhile can lose its cursor.
 func TestDeletedSubscription_IsNotRecreatedRightAfterItsCheck(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

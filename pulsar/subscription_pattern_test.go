@@ -172,6 +172,7 @@ func TestBroadcast_ReachesEveryInstance(t *testing.T) {
 }
 
 func TestTopicPattern_SkipsOwnCrashLog(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)

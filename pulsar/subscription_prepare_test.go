@@ -39,6 +39,7 @@ func TestPrepare_WaitsForTheSubscriptionName(t *testing.T) {
 
 // A message that is resent alone has its own producer, which can be the one that recreates the topic.
 func TestIsolatedSend_RecreatesTheSubscriptionOfJobs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")

@@ -106,6 +106,7 @@ func TestRetryTopic_CountsOnceInDepth(t *testing.T) {
 }
 
 func TestRetryTopic_KeepsSchema(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.namespace(true, true) + "/orders"
@@ -126,6 +127,7 @@ func TestRetryTopic_KeepsSchema(t *testing.T) {
 }
 
 func TestRetryTopic_TakesOlderDeadLettersOnceSubscribed(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

@@ -42,6 +42,7 @@ func TestJobs_DeadLettersGoToOwnTopicByDefault(t *testing.T) {
 }
 
 func TestJobs_BatchDeadLettersGoToOwnTopicByDefault(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	s := v.newJobs(v.broker())
@@ -61,6 +62,7 @@ func TestJobs_BatchDeadLettersGoToOwnTopicByDefault(t *testing.T) {
 }
 
 func TestJobs_StartsWithoutAccessToDefaultDeadLetterTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	guest, _ := v.asGuest()
@@ -108,6 +110,9 @@ func TestSubscription_KeepsDeadLetterWithoutDestination(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []Type{Shared, Failover} {
 		t.Run(kind.String(), func(t *testing.T) {
+			if kind != Shared {
+				services.Extended(t)
+			}
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			s := &Subscription{Broker: v.broker(), Topic: v.topic(0, subscriptionName), SubscriptionName: subscriptionName, Type: kind}

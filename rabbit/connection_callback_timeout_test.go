@@ -50,6 +50,7 @@ func TestDial_AbandonsCallbackThatHangs(t *testing.T) {
 }
 
 func TestTLS_AbandonsCertificateCallbackThatHangs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	roots := x509.NewCertPool()
 	secure := tlsProxy(t, &tls.Config{Certificates: []tls.Certificate{selfSigned(t, roots, time.Hour)}, ClientAuth: tls.RequestClientCert})
@@ -67,6 +68,7 @@ func TestTLS_AbandonsCertificateCallbackThatHangs(t *testing.T) {
 }
 
 func TestTokenRefresh_AbandonsCallbackThatHangs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	var hang atomic.Bool
 	var hung atomic.Int32

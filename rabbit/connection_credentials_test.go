@@ -193,6 +193,7 @@ func TestOAuth2_RejectedTokenIsReportedAndReplaced(t *testing.T) {
 }
 
 func TestCredentials_UnansweredRefreshIsLogged(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
 	var rotated atomic.Bool

@@ -85,6 +85,7 @@ func TestMove_LeavesANodeThatOpensNoChannel(t *testing.T) {
 }
 
 func TestMove_StaysIfNoOtherNodeAnswers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	n, p := newTwoNodes(t)
 	n.other.Refuse()
@@ -95,6 +96,7 @@ func TestMove_StaysIfNoOtherNodeAnswers(t *testing.T) {
 }
 
 func TestMove_StaysOnANodeThatConfirmsForOtherQueues(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	n, p := newTwoNodes(t)
 	require.Positive(t, n.first.confirmed.Load())

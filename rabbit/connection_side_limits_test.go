@@ -51,6 +51,7 @@ func TestSideConnection_FallsBackWithoutALogin(t *testing.T) {
 }
 
 func TestSideConnection_DoesNotDisplacePublishing(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.userLimits(`{"max-connections":2}`)
@@ -84,6 +85,7 @@ func TestKeepalive_LeavesConnectionsToOtherProcesses(t *testing.T) {
 }
 
 func TestKeepalive_LeavesTheConsumingConnectionAfterAFailure(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	var tap wiretap
@@ -105,6 +107,7 @@ func TestKeepalive_LeavesTheConsumingConnectionAfterAFailure(t *testing.T) {
 
 // A policy with expires would delete the queue.
 func TestSweep_ReadsAnOperatorsIdleQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, ch := rawQueue(t, url, nil)

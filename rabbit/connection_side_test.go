@@ -186,6 +186,7 @@ func TestSideQueues_SilentOnesHoldUpNoOtherMessage(t *testing.T) {
 }
 
 func TestSideQueues_SilentFromTheStart(t *testing.T) {
+	services.Extended(t)
 	f := newSideFixture(t, faultServer(t))
 	f.broker.stallLimits = stallLimits{confirm: 50 * time.Millisecond, probe: patience}
 	end := silent.apply(t, f.queue+".dead", f.queue+crashSuffix)
@@ -209,6 +210,7 @@ func TestSideQueues_SilentFromTheStart(t *testing.T) {
 }
 
 func TestSideQueues_FullOnesHoldUpNoOtherMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, ch := rawQueue(t, url, nil)
@@ -322,6 +324,7 @@ func TestSideConnection_LossCancelsOnlySuspects(t *testing.T) {
 }
 
 func TestSideConnection_YieldsToAConnectionLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.userLimits(`{"max-connections":2}`)

@@ -177,6 +177,7 @@ func TestTLS_PlainURLSendsNoPassword(t *testing.T) {
 }
 
 func TestTLS_URLFilesApplyToManagementAPI(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	roots := x509.NewCertPool()
 	certificate := selfSigned(t, roots, time.Hour)

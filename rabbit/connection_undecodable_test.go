@@ -108,6 +108,7 @@ func TestUndecodable_IsDeadLetteredAndOthersContinue(t *testing.T) {
 }
 
 func TestUndecodable_InDeadLetterQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		for _, kind := range []string{"classic", "quorum"} {
@@ -199,6 +200,7 @@ func TestHeaders_OverFrameMaxAreDelivered(t *testing.T) {
 
 // The server's x-death takes the headers past frame_max, so no copy can replace the dead letter.
 func TestHeaders_OverFrameMaxInDeadLetterQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		for _, kind := range []string{"classic", "quorum"} {
@@ -269,6 +271,7 @@ func TestHeaders_CopyNearTheLimitStaysDecodable(t *testing.T) {
 }
 
 func TestUndecodable_TooLargeToCopyStaysAndIsReported(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url+"?frame_max=8192", nil)
@@ -283,6 +286,7 @@ func TestUndecodable_TooLargeToCopyStaysAndIsReported(t *testing.T) {
 }
 
 func TestUndecodable_ReachesNoBatchOfJobs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // ackCounter counts the basic.ack frames written to its connections.
@@ -78,6 +79,9 @@ func TestAckEach(t *testing.T) {
 		for _, quorum := range []bool{false, true} {
 			for _, each := range []bool{false, true} {
 				t.Run(fmt.Sprintf("quorum=%v/each=%v", quorum, each), func(t *testing.T) {
+					if !quorum {
+						services.Extended(t)
+					}
 					const messages = 400
 					var watch ackCounter
 					broker, _ := testBroker(t, url, func(c *Config) { c.Dial = watch.dial })

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // Deaths parses the x-death header of a real server. The message is rejected, expires in a wait
@@ -17,6 +18,9 @@ func TestDeathsOfTheServer(t *testing.T) {
 	eachServer(t, func(t *testing.T, server string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
+				if kind == Classic {
+					services.Extended(t)
+				}
 				b, _ := testBroker(t, server, nil)
 				queue := unique(t, server, "q")
 				wait := unique(t, server, "wait")

@@ -180,6 +180,7 @@ func TestOpen_WarnsOfWrongQueueType(t *testing.T) {
 
 // If a queue is recreated with another type while it is consumed, the new session warns about it.
 func TestReopen_WarnsOfChangedQueueType(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -305,6 +306,7 @@ func TestOpen_RejectsTimeoutAboveConsumerTimeout(t *testing.T) {
 }
 
 func TestOpen_RejectsJobTimeoutAboveConsumerTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, url, quorumArgs())

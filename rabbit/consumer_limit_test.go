@@ -46,6 +46,9 @@ func TestDeliveryLimit_DropsNoRetries(t *testing.T) {
 	onEachServer(t, func(t *testing.T, url string) {
 		for name, order := range orderings {
 			t.Run(name, func(t *testing.T) {
+				if name == "lanes" {
+					services.Extended(t)
+				}
 				queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-single-active-consumer": order.single})
 				publishBodies(t, ch, queue, n)
 				o := settle.Options{NoPacing: true}
@@ -108,6 +111,7 @@ func TestDeliveryLimit_DropsNoInterruptedMessages(t *testing.T) {
 }
 
 func TestDeliveryLimit_OfAnArgument(t *testing.T) {
+	services.Extended(t)
 	onEachServer(t, func(t *testing.T, url string) {
 		for limit := range 3 {
 			queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", limitArgument: int64(limit)})

@@ -19,6 +19,9 @@ func TestSingleActiveConsumer_PanicStaysFirstWithoutPrefetch(t *testing.T) {
 		"no delay":   {quorum: true, single: true, delay: NoDelay{}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name == "no delay" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			b, _ := testBroker(t, url, nil)
 			queue := newName()

@@ -53,6 +53,9 @@ func eachLoop(t *testing.T, test func(*testing.T, loop)) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			for _, ttl := range []time.Duration{0, time.Millisecond} {
 				t.Run(fmt.Sprint(s, " ", kind, " ", ttl), func(t *testing.T) {
+					if kind == Classic || ttl == 0 { // make test has one loop
+						services.Extended(t)
+					}
 					olderServers.Declare(t, string(s))
 					t.Parallel()
 					test(t, newLoop(t, services.URL(t, s), kind, ttl))
@@ -88,6 +91,7 @@ func TestDrop_CountsEachReturnAsAnAttempt(t *testing.T) {
 
 // Retries and snoozes replace the message with copies, which count its earlier returns once.
 func TestDrop_SharesTheLimitWithRetries(t *testing.T) {
+	services.Extended(t)
 	eachLoop(t, func(t *testing.T, l loop) {
 		drop := settle.Drop(nil)
 		outcomes := []settle.Outcome{drop, drop, settle.Snooze(time.Millisecond), drop, settle.Retry(errors.New("failed")), drop}

@@ -77,6 +77,9 @@ func TestDeadLetter_StaysWithoutDestination(t *testing.T) {
 			"missing queue":    {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "nowhere"}, // short, so that the server's reply has it
 		} {
 			t.Run(name, func(t *testing.T) {
+				if name == "single active" || name == "missing queue" {
+					services.Extended(t)
+				}
 				const n = 10
 				queue, ch := rawQueue(t, url, args)
 				publishTo(t, ch, queue, append(slices.Repeat([]amqp.Publishing{poison}, n), amqp.Publishing{Body: []byte(`{"ID":8}`)})...)
@@ -237,6 +240,7 @@ func TestNoDeadLetter_DeclaresNoRoute(t *testing.T) {
 
 // The verdict of an interrupted message applies to its mark, which is in a queue without the route.
 func TestNoDeadLetter_WithMaxCrashesReachesTheExchange(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, theirs, ch := routedQueue(t, url, "classic")
@@ -260,6 +264,7 @@ func TestNoDeadLetter_WithMaxCrashesReachesTheExchange(t *testing.T) {
 }
 
 func TestNoDeadLetter_InAnApp(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, theirs, ch := routedQueue(t, url, "quorum")

@@ -339,6 +339,7 @@ func TestOpenOnAClosedBroker(t *testing.T) {
 // Stop immediately requeues messages that Receive has not returned. A delivery in flight can still
 // be settled.
 func TestStop_RequeuesUnreceived(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)

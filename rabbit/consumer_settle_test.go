@@ -196,6 +196,7 @@ func TestRetry_FullQueue(t *testing.T) {
 
 // The other message keeps the queue full, because the prefetch holds only the failing one.
 func TestRetry_FullQueueKeepsTheAttemptLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, ch := rawQueue(t, url, amqp.Table{"x-max-length": int64(1), "x-overflow": "reject-publish"})

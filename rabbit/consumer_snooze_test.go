@@ -86,6 +86,9 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 			"quorum, single consumer":      {quorum: true, single: true},
 		} {
 			t.Run(name, func(t *testing.T) {
+				if name != "classic" && name != "quorum" {
+					services.Extended(t)
+				}
 				if _, waits := p.delay.(WaitQueue); waits {
 					if server == services.Rabbit310 {
 						t.Skip("3.10 may keep a message in a wait queue for three minutes; TestContractAll310 allows for that")
@@ -117,6 +120,7 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 }
 
 func TestSnooze_BroadcastQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
@@ -238,6 +242,9 @@ func TestSnooze_StopSpendsNoAttempt(t *testing.T) {
 			"quorum, single consumer paused": {profile: profile{quorum: true, single: true}, pause: true},
 		} {
 			t.Run(name, func(t *testing.T) {
+				if !c.busy {
+					services.Extended(t)
+				}
 				t.Parallel()
 				b, _ := testBroker(t, url, nil)
 				queue := unique(t, url, "q")
@@ -298,6 +305,9 @@ func TestSnooze_ReadOnlyUser(t *testing.T) {
 			"long name":       {args: amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 1}, length: 110},
 		} {
 			t.Run(name, func(t *testing.T) {
+				if name != "quorum" {
+					services.Extended(t)
+				}
 				t.Parallel()
 				queue := name + strings.Repeat("x", max(0, c.length-len(name)))
 				ch := rawChannel(t, a.guest())
@@ -327,6 +337,7 @@ func TestSnooze_ReadOnlyUser(t *testing.T) {
 }
 
 func TestSnooze_FullQueue(t *testing.T) {
+	services.Extended(t)
 	const n, times = 4, 3
 	eachCountingRule(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
@@ -354,6 +365,7 @@ func TestSnooze_FullQueue(t *testing.T) {
 
 // The snooze waits in the process instead, and its copy goes to the consumed queue.
 func TestSnooze_MissingWaitQueue(t *testing.T) {
+	services.Extended(t)
 	eachCountingRule(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
 		queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 0})

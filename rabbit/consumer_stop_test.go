@@ -314,6 +314,7 @@ func TestHandover_IsFreeOn43(t *testing.T) {
 
 // The stop finds no handler running: it arrives between two messages, or while the breaker is open.
 func TestHandover_WithoutARunningHandler(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, o := range map[string]settle.Options{
 		"rate limit":   {Rate: settle.Rate{PerSecond: 5}},
@@ -358,6 +359,7 @@ func TestHandover_WithoutARunningHandler(t *testing.T) {
 
 // Without the configure permission, the server does not reveal that a queue has a single active consumer.
 func TestHandover_QueueDeclaredElsewhere(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, server := range []services.Service{services.Rabbit, services.Rabbit40} {
 		t.Run(string(server), func(t *testing.T) {

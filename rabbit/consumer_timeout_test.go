@@ -113,6 +113,7 @@ func TestConsumerTimeout_IsTheLowerOfPolicyAndArgument(t *testing.T) {
 // The policy is unknown at start. Once the API shows it, it is reported, and no further session opens
 // until it is raised.
 func TestConsumerTimeout_OfAPolicyThatIsReadLater(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, url, quorumArgs())

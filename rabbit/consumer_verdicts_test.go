@@ -44,6 +44,7 @@ func publishTo(t testing.TB, ch *amqp.Channel, queue string, msgs ...amqp.Publis
 // On a quorum queue the server counts failures. After MaxAttempts deliveries, the message is
 // dead-lettered with its cause.
 func TestQuorum_MaxAttempts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, limit := range []int{1, 5} {
@@ -123,6 +124,7 @@ func TestReleaseIsNotCounted(t *testing.T) {
 
 // A consumer crash spends one attempt of each unsettled message. A clean Close spends none.
 func TestCrashIsOneFailure(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		queue := unique(t, url, "q")

@@ -135,6 +135,7 @@ func TestExpires_EndsAMessageThatReturnsThroughARetryTopology(t *testing.T) {
 }
 
 func TestExpires_DiscardsAReturnWithoutDeadLetterQueue(t *testing.T) {
+	services.Extended(t)
 	eachLoop(t, func(t *testing.T, l loop) {
 		var calls callLog
 		s := serve(t, l.source, settle.Options{DeadLetter: settle.NoDeadLetter}, outlives(0, &calls, settle.Ack()))
@@ -150,6 +151,7 @@ func TestExpires_DiscardsAReturnWithoutDeadLetterQueue(t *testing.T) {
 
 // The handler drops the message in time, and it expires in the wait queue of the loop.
 func TestExpires_AppliesAfterAWaitInARetryTopology(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, foreign := range []bool{false, true} {
 		t.Run(fmt.Sprint("foreign ", foreign), func(t *testing.T) {
@@ -174,6 +176,9 @@ func TestExpiration_OfAnotherClientSurvivesCopies(t *testing.T) {
 	} {
 		for _, ttl := range []time.Duration{0, shortTTL} {
 			t.Run(fmt.Sprint(name, " ", ttl), func(t *testing.T) {
+				if name != "delayed retry" {
+					services.Extended(t)
+				}
 				t.Parallel()
 				server := services.URL(t, services.Rabbit)
 				b, _ := testBroker(t, server, nil)
@@ -247,6 +252,9 @@ func TestExpiration_OfAnotherClientSurvivesARequeue(t *testing.T) {
 	eachVersion(t, func(t *testing.T, server string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
+				if kind == Classic {
+					services.Extended(t)
+				}
 				t.Parallel()
 				b, _ := testBroker(t, server, nil)
 				dead, _ := rawQueue(t, server, nil)

@@ -234,6 +234,9 @@ func TestCopyTarget_IsRedeclared(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		for name, delay := range map[string]WaitQueue{"wait queue": {}, "per delay": {PerDelay: true}} {
 			t.Run(name, func(t *testing.T) {
+				if delay.PerDelay {
+					services.Extended(t)
+				}
 				b, _ := testBroker(t, url, nil)
 				ch := rawChannel(t, url)
 				queue := unique(t, url, "q")

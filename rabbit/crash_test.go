@@ -40,6 +40,11 @@ func newCrashFixture(t *testing.T, server services.Service, quorum bool) *crashF
 }
 
 func eachCrashFixture(t *testing.T, test func(*testing.T, *crashFixture)) {
+	eachCrashFixtureIn(t, services.Tiers{"classic": services.Extended}, test)
+}
+
+// eachCrashFixtureIn is like eachCrashFixture, with other tiers for the queue types.
+func eachCrashFixtureIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *crashFixture)) {
 	t.Parallel()
 	for _, server := range []services.Service{services.Rabbit, services.Rabbit40, services.Rabbit310} {
 		for kind, quorum := range map[string]bool{"classic": false, "quorum": true} {
@@ -47,6 +52,7 @@ func eachCrashFixture(t *testing.T, test func(*testing.T, *crashFixture)) {
 				if server != services.Rabbit {
 					services.TestAll(t)
 				}
+				tiers.Declare(t, kind)
 				t.Parallel()
 				test(t, newCrashFixture(t, server, quorum))
 			})
@@ -177,6 +183,7 @@ func TestMaxCrashes_DiscardsOnlyMarksThatNoSessionTook(t *testing.T) {
 
 // Sessions that mark concurrently take each other's marks, which must not lose or duplicate a message.
 func TestMaxCrashes_ConcurrentSessions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const messages = 60
 	f := newCrashFixture(t, services.Rabbit, false)
@@ -263,6 +270,7 @@ func TestMaxCrashes_MarkSurvivesServerKill(t *testing.T) {
 }
 
 func TestMaxCrashes_RecreatesItsQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newCrashFixture(t, services.Rabbit, true)
 	o := crashOptions(f.queue)
@@ -321,7 +329,7 @@ func (f *crashFixture) supervise(url string, output *logBuffer) {
 }
 
 func TestMaxCrashes_DeadLettersOnlyTheKiller(t *testing.T) {
-	eachCrashFixture(t, func(t *testing.T, f *crashFixture) {
+	eachCrashFixtureIn(t, nil, func(t *testing.T, f *crashFixture) {
 		const healthy = 11
 		f.declareAsBefore(5)
 		publishTo(t, f.ch, f.queue, amqp.Publishing{MessageId: "killer"})

@@ -45,6 +45,7 @@ func TestMaxCrashes_WaitingSuspectIsNotCopied(t *testing.T) {
 }
 
 func TestMaxCrashes_WaitingSuspectsBlockNeitherOthersNorAStop(t *testing.T) {
+	services.Extended(t)
 	eachCrashFixture(t, func(t *testing.T, f *crashFixture) {
 		c := f.open()
 		suspects := c.settings.prefetch()
@@ -96,6 +97,7 @@ func TestMaxCrashes_FindsSeveralKillersWithSlowConfirms(t *testing.T) {
 }
 
 func TestMaxCrashes_OutlastsAPolicyBelowTheQueuesOwnLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.putPolicy("policy", "limit", "^(declared|existing)$", fmt.Sprintf(`{"delivery-limit":%d}`, operatorsLimit))

@@ -77,6 +77,7 @@ func TestDeadLetters_TimeIsThatOfTheLatestDeadLettering(t *testing.T) {
 }
 
 func TestDeadLetters_QueueBehindACustomDelayQueueIsLive(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)

@@ -14,6 +14,7 @@ import (
 
 // The server's reply is cut either in the limit's value, or before it.
 func TestDeadLetters_FailsIfALongNameHidesTheByteLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	ch := rawChannel(t, url)

@@ -38,6 +38,7 @@ func TestDeadLetters_KnownPolicyKeepsTTL(t *testing.T) {
 }
 
 func TestDeadLetters_KnownPolicyPermitsReadOnlyListing(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newDeadFixture(t, services.Rabbit, noName)
 	f.putPolicy("operator_policy", "plan", "^operator", `{"delivery-limit":5}`)
@@ -57,6 +58,7 @@ func TestDeadLetters_KnownPolicyPermitsReadOnlyListing(t *testing.T) {
 }
 
 func TestDeadLetters_DistantByteLimitIsListed(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newDeadFixture(t, services.Rabbit, defaultOnly)
 	q := f.movedQueue(t, "large", 3, amqp.Table{"x-queue-type": "quorum", "x-max-length-bytes": 1 << 30})

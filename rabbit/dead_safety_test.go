@@ -372,6 +372,7 @@ func TestDeadLetters_DropHeadByteLimitIsRefused(t *testing.T) {
 
 // A policy hides the byte limit. Copying the whole queue would displace a third of it.
 func TestDeadLetters_HiddenByteLimitStopsTheWalk(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const counted, plain = 5, 500
 	f := newDeadFixture(t, services.Rabbit, defaultOnly)

@@ -62,6 +62,9 @@ func TestDeadLetters_ForeignOrigin(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
+				if kind == Classic {
+					services.Extended(t)
+				}
 				b, _ := testBroker(t, url, nil)
 				ch := rawChannel(t, url)
 				exchange := unique(t, url, "x")
@@ -210,6 +213,7 @@ func TestDeadLetters_ListWhileConsumed(t *testing.T) {
 // Listing fails with an explanation, instead of hanging, if another consumer is the queue's single
 // active consumer.
 func TestDeadLetters_SingleActiveConsumer(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)

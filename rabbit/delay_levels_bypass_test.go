@@ -43,6 +43,7 @@ func retryOnce(t *testing.T, q *QuorumQueue, url string, n int, delay time.Durat
 
 // The levels exist without a bypass, as earlier releases declare them.
 func TestDelayLevels_SurviveARoutingKeyPolicy(t *testing.T) {
+	services.Extended(t)
 	eachDeadFixture(t, noName, func(t *testing.T, f deadFixture) {
 		f.putPolicy("policy", "dlx", ".*", `{"dead-letter-exchange":"amq.direct","dead-letter-routing-key":"all.dead.letters"}`)
 		l := DelayLevels{Max: time.Second}
@@ -55,6 +56,7 @@ func TestDelayLevels_SurviveARoutingKeyPolicy(t *testing.T) {
 }
 
 func TestDelayLevels_MissingBypassIsAWarning(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.setPermissions(`^q(\.retry\.(100|1s|2s))?$`, ".*", ".*")

@@ -272,6 +272,7 @@ func TestDelayLevels_MissingLevelFailsOnlyItsMessage(t *testing.T) {
 }
 
 func TestDelayLevels_AreNotTakenForDeadLetterQueues(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	q := levelsQueue(t, services.URL(t, services.Rabbit), time.Second)
 	declareFor(t, q)
@@ -337,6 +338,7 @@ func (c trapConn) Write(p []byte) (int, error) {
 }
 
 func TestDelayLevels_InterruptedDeclarationContinues(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	q := levelsQueue(t, url, time.Second)

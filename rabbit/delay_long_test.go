@@ -29,6 +29,9 @@ func TestLongDelay_WaitsInStepsBeyondTheConsumerTimeout(t *testing.T) {
 		"snooze with NoDelay":      {delay: NoDelay{}, outcome: settle.Snooze(delay), attempt: 1, snoozes: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if !c.quorum {
+				services.Extended(t)
+			}
 			eachVersion(t, func(t *testing.T, url string) {
 				b := newBroker(t, url)
 				queue := unique(t, url, "")
@@ -85,6 +88,7 @@ func TestLongDelay_SurvivesAStop(t *testing.T) {
 }
 
 func TestLongDelay_BeyondTheServersRangeWaitsInAWaitQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, delay := range []time.Duration{60 * 24 * time.Hour, math.MaxInt64} {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // A message published with a Delay arrives after the delay, unchanged and as attempt 1.
@@ -17,6 +18,9 @@ func TestPublish_WithDelay(t *testing.T) {
 	const delay = 300 * time.Millisecond
 	for name, w := range map[string]WaitQueue{"one wait queue": {}, "one for each delay": {PerDelay: true}} {
 		t.Run(name, func(t *testing.T) {
+			if w.PerDelay {
+				services.Extended(t)
+			}
 			eachServer(t, func(t *testing.T, server string) {
 				b, _ := testBroker(t, server, nil)
 				queue := unique(t, server, "q")
@@ -74,6 +78,7 @@ func TestPublish_DelayWithoutWaitQueue(t *testing.T) {
 // After the wait queue is deleted, one Publish fails with retryable errors, and the next one
 // redeclares the queue.
 func TestPublish_RedeclaresWaitQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, nil)

@@ -77,6 +77,7 @@ func TestStall_ReplacesOnlyTheChannel(t *testing.T) {
 }
 
 func TestStall_ReplacesAConnectionThatConfirmsNothing(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newStallFixture(t, services.URL(t, services.Rabbit))
 	f.broker.stallLimits.probe = 50 * time.Millisecond
@@ -86,6 +87,7 @@ func TestStall_ReplacesAConnectionThatConfirmsNothing(t *testing.T) {
 }
 
 func TestStall_RecoversAPublisher(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	var tap wiretap

@@ -401,6 +401,7 @@ func TestAlternate_RoutesSomeKeys(t *testing.T) {
 // The bindings of an alternate exchange from another Declare call are unknown, so nothing is logged
 // about it.
 func TestAlternate_DeclaredElsewhere(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, log := testBroker(t, server, nil)

@@ -83,6 +83,7 @@ func (c *halfOpen) SetReadDeadline(at time.Time) error {
 }
 
 func TestBroadcast_IsReboundWhileTheOldQueueIsLocked(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	p := fanout(t, url)

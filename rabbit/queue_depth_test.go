@@ -58,6 +58,9 @@ func TestDepth_OmitsTheDeadLettersDuringAListing(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	for _, kind := range []QueueKind{Classic, Quorum} {
 		t.Run(kind.String(), func(t *testing.T) {
+			if kind == Classic {
+				services.Extended(t)
+			}
 			t.Parallel()
 			const n = 6
 			lister, source, dead := deadQueue(t, url, kind, n)
@@ -78,6 +81,7 @@ func TestDepth_OmitsTheDeadLettersDuringAListing(t *testing.T) {
 
 // A listing without the configure permission takes no lock, and shows only as a new consumer.
 func TestDepth_OmitsTheDeadLettersOnlyWhileTheirConsumerIsNew(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	watching, source, dead := deadQueue(t, url, Classic, 3)

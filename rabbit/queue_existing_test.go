@@ -234,6 +234,7 @@ func TestJobs_AcceptsAnyExistingQueue(t *testing.T) {
 }
 
 func TestRetry_KeepsTheExpirationOfAnotherClientAsADeadline(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, ch := rawQueue(t, url, nil)

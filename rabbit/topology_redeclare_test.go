@@ -78,6 +78,7 @@ func TestRedeclare_ConsumerAndPublisherRecover(t *testing.T) {
 }
 
 func TestRedeclare_FollowsTheSubscription(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)

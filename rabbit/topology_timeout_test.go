@@ -62,6 +62,7 @@ func TestDeclare_AbandonedRequestIgnoresLaterChanges(t *testing.T) {
 
 // The race detector fails this test if the request shares a variable with the probe's result.
 func TestProbeQueue_AbandonedRequestDoesNotRace(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, url, nil)

@@ -11,12 +11,14 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/notemp"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func TestSQLite_WorksWithoutATemporaryDirectory(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	notemp.Run(t, func() {
 		const jobs = 210

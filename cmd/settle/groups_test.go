@@ -20,6 +20,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -34,12 +35,9 @@ const tasksFlags = "-table tasks -column ID=task_id -column Payload=body -column
 
 // eachGroupSite is like eachSite for a test that runs an app.
 func eachGroupSite(t *testing.T, test func(*testing.T, *site)) {
-	eachSite(t, func(t *testing.T, s *site) {
-		if s.kind != kindSQLite {
-			services.Extended(t)
-		}
-		test(t, s)
-	})
+	tiers := maps.Clone(sqltest.LongOnMariaDB)
+	tiers[sqltest.Postgres] = services.Extended
+	eachSiteIn(t, tiers, test)
 }
 
 // engineDB gives the apps of all databases one type.
@@ -293,6 +291,7 @@ func TestAllJobs_TakesAGroupWithACustomNameForDeadLetters(t *testing.T) {
 }
 
 func TestQueueFlag_TakesAGroupWithACustomNameForDeadLetters(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
 		s.seedFailed()

@@ -41,6 +41,7 @@ type scanner struct {
 func eachScanner(t *testing.T, table sqlq.Table, test func(*testing.T, *scanner)) {
 	for kind, scheme := range map[string]string{sqltest.SQLite: "sqlite:", sqltest.Postgres: "", sqltest.MySQL: "mysql:", sqltest.MariaDB: "mysql:"} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			s := &scanner{t: t, url: scheme + sqltest.NewDatabase(t, kind)}
 			db, end, err := openForMigration(s.url)

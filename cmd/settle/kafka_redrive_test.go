@@ -11,12 +11,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/kafka"
 )
 
 // Three dead letters come from a compacted topic. They may go to a separate redrive topic, named by a
 // header or by -to, but redriving to the compacted topic itself needs -allow-loss.
 func TestKafka_RedriveSparesACompactedTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	address, redrives, _ := onKafka(t)
 	dead := redrives + deadSuffix

@@ -74,6 +74,7 @@ func TestKafka_ListsRedrivesTailsAndPublishes(t *testing.T) {
 }
 
 func TestKafka_SourceOfTheUIRedrivesToTheRedriveTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	address, topic, publisher := onKafka(t)
 	_, redriveTopic, _ := onKafka(t)

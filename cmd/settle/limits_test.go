@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/ops/waiting"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/control"
@@ -121,6 +122,9 @@ func TestPause_HoldsOneTenantBack(t *testing.T) {
 		{name: "fair with a general limit", general: "-concurrency 2 -rate 100 -burst 50", options: []app.Option{app.FairBy(control.ByKey)}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.name != "default" {
+				services.Extended(t)
+			}
 			useTemporaryDatabase(t)
 			synctest.Test(t, func(t *testing.T) {
 				done := map[string]*atomic.Int64{"acme": {}, "other": {}}

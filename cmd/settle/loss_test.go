@@ -82,6 +82,7 @@ func TestRedrive_ToCompactedTopicNeedsAllowLoss(t *testing.T) {
 }
 
 func TestRedrive_ToNewPulsarTopicNeedsOnlyAllowUnknown(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onPulsar(t, services.URL(t, services.Pulsar), services.PulsarToken(t), func(t *testing.T, flags []string, topic string, q source) {
 		dead := topic + deadSuffix

@@ -37,7 +37,7 @@ func TestActions_ChangeExactlyTheChosenJobs(t *testing.T) {
 			s.createModelTables()
 			for seed := range *modelSeeds {
 				t.Run(strconv.Itoa(seed), func(t *testing.T) {
-					if seed >= 5 {
+					if seed >= 2 {
 						services.Extended(t)
 					}
 					own := *s

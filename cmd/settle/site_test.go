@@ -51,9 +51,14 @@ type site struct {
 
 // eachSite runs a test on a site of every database.
 func eachSite(t *testing.T, test func(*testing.T, *site)) {
+	eachSiteIn(t, sqltest.LongOnMariaDB, test)
+}
+
+// eachSiteIn is like eachSite, with other tiers for the databases.
+func eachSiteIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *site)) {
 	for _, service := range []services.Service{kindSQLite, services.Postgres, services.MySQL, services.MariaDB} {
 		t.Run(string(service), func(t *testing.T) {
-			sqltest.LongOnMariaDB.Declare(t, string(service))
+			tiers.Declare(t, string(service))
 			t.Parallel()
 			test(t, newSite(t, service))
 		})

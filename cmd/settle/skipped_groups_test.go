@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -103,6 +104,7 @@ func TestDead_SkipsADefaultGroupThatHasOnlyNewJobs(t *testing.T) {
 }
 
 func TestQueueFlag_DividesALargeGroupByEachRowsFinalState(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
 		for _, group := range []string{"review", "users.dead"} {
@@ -214,6 +216,7 @@ func TestQueueFlag_NeedsNoNameInTheAppsTable(t *testing.T) {
 }
 
 func TestQueueFlag_NeedsNoNameInAnAppsTableWithoutTheRecord(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
 		a := app.New(engineDB{s.db.Database()}, app.Config{Table: sqlq.Standard("plain", ""), Logger: slog.New(slog.DiscardHandler)})

@@ -17,6 +17,7 @@ import (
 func TestReleasedSchedule_KeepsPauses(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			f := loadNamed(t, kind, "app-ccd46688", 20)
 			db := f.db.Database()

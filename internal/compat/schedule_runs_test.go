@@ -28,6 +28,7 @@ const decade = century / 10
 func TestReleasedSchedule_KeepsRecentRuns(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			f := loadNamed(t, kind, "app-3f0a98dc", 20)
 			moveRunRows(t, f.db.Database())
@@ -74,6 +75,7 @@ func moveRunRows(t *testing.T, db *engine.Database) {
 func TestReleasedSchedule_RepeatsRunsWithTheirIDs(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			f := loadNamed(t, kind, "app-3f0a98dc", 20)
 			released := releasedResult[map[string]string](t, f, "IDs")

@@ -21,6 +21,7 @@ import (
 func TestReleasedStore_ContinuesItsSchedules(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			t.Parallel()
 			f := loadNamed(t, kind, "app-c64febf6", 21)
 			db := f.db.Database()

@@ -23,6 +23,7 @@ import (
 func TestReleasedSchedule_KeepsTargetRowsAndStartKey(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			f := loadNamed(t, kind, "app-e234b5ce", 20)
 			db := f.db.Database()

@@ -31,6 +31,9 @@ func eachWrapping(t *testing.T, test func(*testing.T, wrappedSite)) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, wrap := range map[string]func(*testing.T, string, Options) *DB{"plain": wrapWith, "traced": wrapTraced} {
 			t.Run(name, func(t *testing.T) {
+				if name == "traced" && s == services.MariaDB {
+					services.Extended(t)
+				}
 				h := newTestDB(t, s)
 				owner := h.open(t, Options{})
 				newQueue(t, owner, leasedJobs())

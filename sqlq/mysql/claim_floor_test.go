@@ -110,6 +110,7 @@ func awaitOlderWriters(t *testing.T, s services.Service, db *DB) {
 func TestClaim_SkipsTheJobsThatASnapshotRetains(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
+		sqltest.ExtendedOnMariaDB.Declare(t, string(s))
 		dsn := sqltest.NewDatabaseOn(t, sqltest.MySQL, s)
 		direct := openDSN(t, dsn, Options{})
 		table := sqlq.Jobs("jobs", "main")

@@ -68,6 +68,7 @@ func withPlainGroup(t *testing.T, test func(t *testing.T, g plainGroup), setUp .
 			},
 		} {
 			t.Run(name, func(t *testing.T) {
+				sqltest.ExtendedOnMariaDB.Declare(t, string(s))
 				g := plainGroup{db: open(t, newTestDB(t, s).dsn)}
 				g.q = newQueue(t, g.db, sqltest.In(sqlq.Jobs("jobs", "main"), sqlq.Lease{For: time.Hour}))
 				for _, statement := range setUp {

@@ -49,6 +49,7 @@ func TestAdvisoryLock_LocksByKeyName(t *testing.T) {
 
 // The lock name is built from bytes, so the collations of its columns do not conflict.
 func TestAdvisoryLock_KeyColumnsWithDifferentCollations(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, `CREATE TABLE own (id bigserial PRIMARY KEY, body text, a text COLLATE "C", b text COLLATE "POSIX")`)

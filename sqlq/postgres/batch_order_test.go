@@ -16,6 +16,7 @@ import (
 
 // With the simple protocol, all statements of a call have the same statement_timestamp().
 func TestPublish_KeepsOrderWithSimpleProtocol(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := openURL(t, withParam(newHome(t, services.Postgres).url, "default_query_exec_mode", "simple_protocol"), Options{})
 	table := sqlq.Standard("jobs", "main")

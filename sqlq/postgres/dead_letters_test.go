@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -27,6 +28,7 @@ func TestDeadTable_SharedByTwoQueues(t *testing.T) {
 	for _, id := range []string{"bigint", "uuid", "text"} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%s %T", id, f), func(t *testing.T) {
+				extendedLocks.Declare(t, sqltest.FormName(f))
 				t.Parallel()
 				db := fresh(t, Options{})
 				for _, name := range []string{"jobs", "others", "dead"} {
@@ -149,6 +151,9 @@ func TestDeadTable_FindsLetterByAnyIDType(t *testing.T) {
 	t.Parallel()
 	for _, id := range []string{"bigint", "uuid", "text", "bytea"} {
 		t.Run(id, func(t *testing.T) {
+			if id == "text" || id == "bytea" {
+				services.Extended(t)
+			}
 			db := fresh(t, Options{})
 			sqltest.Exec(t, &db.db, "CREATE TABLE dead "+fmt.Sprintf(deadDDL, id)+")")
 			sqltest.Exec(t, &db.db, "CREATE TABLE jobs (LIKE dead INCLUDING ALL)")

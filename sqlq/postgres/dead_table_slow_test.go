@@ -9,12 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // The first statement of the dead-lettering, which reads the columns, takes 1.2 s.
 func TestDeadLetter_KeepsNewColumnsOnASlowDatabase(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		db.db.Poll = 10 * time.Millisecond

@@ -57,6 +57,9 @@ func TestWatchdog_KeepsWaitingConnections(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "slow query" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			dsn, first, second := twoHosts(t)
 			db := openURL(t, dsn, Options{})

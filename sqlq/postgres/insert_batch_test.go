@@ -43,6 +43,7 @@ func TestSets_WithoutPreparedStatements(t *testing.T) {
 }
 
 func TestSets_TriggerOnOnePartition(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := newHome(t, services.Postgres).open(t, Options{})
 	newQueue(t, db, sqlq.Standard("model", "main"))

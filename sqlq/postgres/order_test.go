@@ -45,6 +45,7 @@ func TestOrder_WithNullTimesAndPriorities(t *testing.T) {
 	for _, priority := range []string{"", "level"} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%T %s", f, priority), func(t *testing.T) {
+				extendedLocks.Declare(t, sqltest.FormName(f))
 				db := fresh(t, Options{})
 				sqltest.Exec(t, &db.db, `CREATE TABLE own (id bigserial PRIMARY KEY, payload text, due timestamptz, lock timestamptz, try int, level int)`)
 				sqltest.Exec(t, &db.db, `INSERT INTO own (payload, due, level) VALUES ('due2', now() - interval '1 hour', NULL), ('null1', NULL, NULL), ('due1', now() - interval '2 hours', NULL),

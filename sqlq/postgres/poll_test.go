@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/hook"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -17,6 +18,9 @@ import (
 func TestSharedPoll_UsesGenericPlan(t *testing.T) {
 	for name, table := range map[string]sqlq.Table{"Jobs": sqlq.Jobs("jobs", "main"), "Standard": sqlq.Standard("jobs", "main")} {
 		t.Run(name, func(t *testing.T) {
+			if name == "Standard" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			db := fresh(t, Options{})
 			q := newQueue(t, db, table)
@@ -41,6 +45,7 @@ func TestSharedPoll_UsesGenericPlan(t *testing.T) {
 
 // Without the planner settings, the plan for an empty table would scan the table.
 func TestPoll_KeepsGoodPlanOnWrappedPool(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	table := newQueue(t, db, sqlq.Jobs("jobs", "main")).Table()

@@ -70,6 +70,9 @@ func TestPublish_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 	t.Parallel()
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
 		t.Run(kind, func(t *testing.T) {
+			if kind == "sql" {
+				services.Extended(t)
+			}
 			db := fresh(t, Options{})
 			sqltest.DiscardedInsertsFail(t, &db.db, begin(db))
 		})
@@ -77,6 +80,7 @@ func TestPublish_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 }
 
 func TestPublish_SucceedsWhenTriggerReroutesRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.ReroutedInsertsSucceed(t, &db.db, beginPGX(db))

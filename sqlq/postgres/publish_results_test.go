@@ -22,6 +22,9 @@ func TestPublish_LostCommitReplyIsUnconfirmed(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"cache_statement", "simple_protocol"} {
 		t.Run(mode, func(t *testing.T) {
+			if mode == "simple_protocol" {
+				services.Extended(t)
+			}
 			h := newHome(t, services.Postgres)
 			sqltest.LostCommitReply(t, &h.open(t, Options{}).db, withParam(h.url, "default_query_exec_mode", mode),
 				func(url string) *engine.Database { return &openURL(t, url, Options{}).db })
@@ -30,6 +33,7 @@ func TestPublish_LostCommitReplyIsUnconfirmed(t *testing.T) {
 }
 
 func TestPublish_ReportsRowsThatATriggerDiscards(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ setUp, others string }{
 		"plain table":  {"SELECT 1", "RETURN NEW;"},
@@ -68,6 +72,7 @@ func TestEnqueue_ReportsTheIDThatATriggerSets(t *testing.T) {
 }
 
 func TestSuppresses_SeesTriggersOfSubpartitions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	newQueue(t, db, sqlq.Standard("model", "main"))
@@ -121,6 +126,7 @@ func (d otherDriver) Batch(ctx context.Context, steps []engine.Step) error {
 }
 
 func TestPublishSQLTx_IsolatesRejectedRowsWithOtherDrivers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	table := sqlq.Standard("jobs", "main")

@@ -94,6 +94,9 @@ func TestCommit_FailsIfItsContextEndsWhileItWaits(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "pgx" && name != "handler" {
+				services.Extended(t)
+			}
 			h := newHome(t, services.Postgres)
 			db := h.open(t, Options{Logger: sqltest.Quiet})
 			sqltest.Create(t, &db.db, sqlq.Standard("jobs", "main"))

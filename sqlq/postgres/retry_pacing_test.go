@@ -43,6 +43,7 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 
 // A custom claim does not exclude the rows that this process has deferred.
 func TestRetriesArePacedWithCustomClaim(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	table := sqltest.TableWithoutDelay(sqlq.Lease{})
 	table.Headers = ""

@@ -72,6 +72,9 @@ func TestRowLock_RejectedAckKeepsBatchLocked(t *testing.T) {
 		"an event":          {func(table *sqlq.Table) { table.Events = map[string][]string{"done": {own}} }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name != "a trigger on DELETE" && name != "a foreign key" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			inForm(t, sqlq.RowLock{}, tc.change, func(t *testing.T, db *DB, q *Queue) {
 				sqltest.Publish(t, q, "a", "bad", "c")
@@ -91,6 +94,7 @@ func TestRowLock_RejectedAckKeepsBatchLocked(t *testing.T) {
 
 // Policies do not apply to the table's owner, so the consumer uses another role.
 func TestRowLock_AckRejectedByPolicyKeepsBatchLocked(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -144,6 +145,7 @@ func TestRowLock_HandlerThatKillsConnectionReachesMaxAttempts(t *testing.T) {
 
 // The row is redelivered while the handler that lost its lock is still running.
 func TestRowLock_LostLockWithoutAttemptColumn(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{})

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -60,6 +61,7 @@ func TestPublish_BlamesALaggingSequence(t *testing.T) {
 }
 
 func TestOutbox_BlamesTheLaggingSequenceOfATrigger(t *testing.T) {
+	services.Extended(t)
 	db := fresh(t, Options{Logger: sqltest.Quiet})
 	require.NoError(t, outbox.New(db, outbox.Standard("outbox"), outbox.Options{}).CreateTable(t.Context()))
 	sqltest.Exec(t, &db.db, `CREATE TABLE audit (n serial PRIMARY KEY); INSERT INTO audit SELECT generate_series(1, 50);

@@ -176,6 +176,7 @@ func TestOpen_ChecksRowLevelSecurity(t *testing.T) {
 }
 
 func TestOpen_ChecksPoliciesOfDeadTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -90,6 +91,7 @@ func TestCustomStatements_ReplaceGeneratedSQL(t *testing.T) {
 	} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%s %T", c.name, f), func(t *testing.T) {
+				extendedLocks.Declare(t, sqltest.FormName(f))
 				t.Parallel()
 				db := openOwn(t)
 				consumer := sqltest.Open(t, db.Queue(ownStatements(f)), settle.Registration{MaxAttempts: 5, DeadLetter: "table:grave"})
@@ -148,6 +150,7 @@ func (db *busyPoolDB) Conn(ctx context.Context) (engine.Conn, error) {
 
 // A renewal times out before its transaction begins. Its second try must still write a valid lease.
 func TestCustomStatements_RenewLeaseWithBusyPool(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		createOwn(t, db)

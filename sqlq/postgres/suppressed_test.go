@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -41,6 +42,9 @@ func TestSuppressedAck_IsDeferredUnderItsLock(t *testing.T) {
 	for _, form := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "suppressed-{id}"}} {
 		for _, batch := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%T, batch of %d", form, batch), func(t *testing.T) {
+				if batch == 1 {
+					services.Extended(t)
+				}
 				db := fresh(t, Options{})
 				table := sqlq.Standard("jobs", "main")
 				table.Form = form

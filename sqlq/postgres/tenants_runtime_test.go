@@ -125,6 +125,9 @@ func eachWrapping(t *testing.T, test func(*testing.T, []tenantSite)) {
 	t.Parallel()
 	for name, shareDB := range map[string]bool{"shared DB": true, "separate DBs": false} {
 		t.Run(name, func(t *testing.T) {
+			if !shareDB {
+				services.Extended(t)
+			}
 			sites, _ := strictTenants(t, shareDB, Options{Poll: 50 * time.Millisecond})
 			test(t, sites)
 		})

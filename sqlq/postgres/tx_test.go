@@ -182,6 +182,7 @@ func TestHandleTx_CommitWakesLocalConsumers(t *testing.T) {
 	eachKind(t, func(t *testing.T, handle register) {
 		for _, form := range forms() {
 			t.Run(fmt.Sprintf("%T", form), func(t *testing.T) {
+				extendedLocks.Declare(t, sqltest.FormName(form))
 				db := fresh(t, Options{Poll: time.Hour})
 				table := sqltest.In(sqlq.Standard("jobs", "main"), form)
 				q := newQueue(t, db, table)

@@ -50,8 +50,14 @@ func fairApp[Q app.Queue](t *testing.T, db app.DB[Q], workers int, by control.By
 }
 
 func onEachDatabase(t *testing.T, test func(*testing.T, *tenants)) {
+	onEachDatabaseIn(t, sqltest.ExtendedOnMySQL, test)
+}
+
+// onEachDatabaseIn is like onEachDatabase, with other tiers for the databases.
+func onEachDatabaseIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *tenants)) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel()
 			url := sqltest.NewDatabase(t, kind)
 			closeLater := func(db interface{ Close() error }, err error) {
@@ -174,7 +180,7 @@ func TestFairQueue_StartsALateTenantBeforeTheBacklogEnds(t *testing.T) {
 
 func TestFairQueue_RunsEachJobOnceInSeveralProcessesWithALimit(t *testing.T) {
 	t.Parallel()
-	onEachDatabase(t, func(t *testing.T, x *tenants) {
+	onEachDatabaseIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, x *tenants) {
 		const tenants, each = 6, 60
 		var apps []*app.Base
 		for i := range 3 {

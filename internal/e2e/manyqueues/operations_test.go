@@ -102,6 +102,7 @@ func TestSearch_ByIDDoesNotGrowWithQueues(t *testing.T) {
 	const more = 60
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			assert.Less(t, searchCost(t, kind, 3+more), searchCost(t, kind, 3)+more, "only the number of connections varies")
 		})
 	}
@@ -112,6 +113,7 @@ func TestRunOnStart_OfManyQueuesRunsEachJobOnce(t *testing.T) {
 	tick := job.Define[int]("tick")
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			onDistantServer(t, kind, time.Millisecond, func(t *testing.T, db *engine.Database, _ func() int) {
 				var runs [queues * each]atomic.Int64
 				var total atomic.Int64

@@ -97,6 +97,7 @@ func TestFirstCalls_ShareOneReadOfTheCatalog(t *testing.T) {
 	const callers = 40
 	for _, kind := range kinds[:3] {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			onDistantServer(t, kind, 2*time.Millisecond, func(t *testing.T, db *engine.Database, take func() int) {
 				table := sqltest.Create(t, db, sqlq.Jobs("jobs", "main")).Table()
 				receipts, err := engine.NewQueue(db, table).Enqueue(t.Context(), settle.Message{Body: []byte("{}")})

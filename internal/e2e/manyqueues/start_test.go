@@ -70,6 +70,7 @@ func measureStart(t *testing.T, kind string, queues int, roundTrip time.Duration
 func TestStart_AddsAtMostTwoStatementsPerQueue(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			few, _ := measureStart(t, kind, 2, 2*time.Millisecond)
 			many, _ := measureStart(t, kind, 200, 2*time.Millisecond)
 			assert.LessOrEqual(t, many, few+2*198)

@@ -66,6 +66,7 @@ func (p *process) warned() []string {
 func eachProcess(t *testing.T, limit int, wrapped bool, test func(*testing.T, *process)) {
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMariaDB.Declare(t, kind)
 			synctest.Test(t, func(t *testing.T) {
 				p := &process{service: newDirectService(t, kind, limit)}
 				logger := slog.New(slog.NewTextHandler(p, nil))

@@ -25,7 +25,7 @@ import (
 )
 
 func eachSite(t *testing.T, test func(*testing.T, *site)) {
-	eachSiteIn(t, nil, test)
+	eachSiteIn(t, sqltest.ExtendedOnMySQL, test)
 }
 
 // eachSiteIn is like eachSite, with other tiers for the servers.
@@ -62,7 +62,7 @@ func holdConnections(t *testing.T, c client, n int) (release func()) {
 }
 
 func TestConnectionLimit_WarnsAtStart(t *testing.T) {
-	eachSite(t, func(t *testing.T, s *site) {
+	eachSiteIn(t, nil, func(t *testing.T, s *site) {
 		warnings := func(limit string) string {
 			s.limitConnections(t, limit)
 			q := sqltest.Create(t, s.connect(t).Database(), jobs("main"))
@@ -113,7 +113,7 @@ func TestConnectionLimit_IdleConnectionsYieldToTheOtherPool(t *testing.T) {
 }
 
 func TestConnectionLimit_PublishWaitsForAConnection(t *testing.T) {
-	eachSite(t, func(t *testing.T, s *site) {
+	eachSiteIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, s *site) {
 		s.limitConnections(t, "2")
 		c := s.connect(t)
 		q := sqltest.Create(t, c.Database(), jobs("main"))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle/internal/hook"
 	"github.com/settlemq/settle/internal/testkit/pooler"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -38,8 +39,14 @@ type replica struct {
 }
 
 func eachReplica(t *testing.T, test func(t *testing.T, r *replica)) {
+	eachReplicaIn(t, sqltest.ExtendedOnMySQL, test)
+}
+
+// eachReplicaIn is like eachReplica, with other tiers for the databases.
+func eachReplicaIn(t *testing.T, tiers services.Tiers, test func(t *testing.T, r *replica)) {
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL} {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel()
 			test(t, newReplica(t, kind))
 		})

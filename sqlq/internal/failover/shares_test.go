@@ -75,7 +75,7 @@ func TestDefaultPools_KeepTheirSizeInASingleProcess(t *testing.T) {
 }
 
 func TestDefaultPools_FailNoTransactionOnAFullServer(t *testing.T) {
-	eachSite(t, func(t *testing.T, s *site) {
+	eachSiteIn(t, nil, func(t *testing.T, s *site) {
 		s.limitConnections(t, "5")
 		var callers sync.WaitGroup
 		processes := []client{s.connectWithDefaults(t), s.connectWithDefaults(t)}
@@ -141,7 +141,7 @@ func TestDefaultPools_KeepTheConnectionsOfWorkers(t *testing.T) {
 }
 
 func TestDefaultPools_KeepASizeThatTheApplicationSets(t *testing.T) {
-	eachSite(t, func(t *testing.T, s *site) {
+	eachSiteIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, s *site) {
 		if s.server.isPostgres() {
 			t.Skip("a pgxpool cannot be resized")
 		}

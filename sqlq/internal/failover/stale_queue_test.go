@@ -88,7 +88,7 @@ func TestStaleRead_ExplainsARenewalThatMatchesNoRow(t *testing.T) {
 }
 
 func TestStaleRead_DoesNotConfirmALostCommit(t *testing.T) {
-	eachReplica(t, func(t *testing.T, r *replica) {
+	eachReplicaIn(t, nil, func(t *testing.T, r *replica) {
 		q, _ := r.queue(sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{Key: "{id}"}))
 		r.freeze()
 		sqltest.Publish(t, q, "a")
@@ -176,7 +176,7 @@ func TestStaleRead_CancelReachesARunningHead(t *testing.T) {
 }
 
 func TestStaleRead_PurgesNoRevivedJob(t *testing.T) {
-	eachReplica(t, func(t *testing.T, r *replica) {
+	eachReplicaIn(t, nil, func(t *testing.T, r *replica) {
 		q, _ := r.queue(sqlq.Jobs("jobs", "main"))
 		sqltest.Publish(t, q, "revived", "old")
 		r.exec("UPDATE jobs SET processed_at = " + r.hourAgo())

@@ -82,7 +82,7 @@ func TestWait_RetriesOnlyTheOutagesOfAWrapper(t *testing.T) {
 		}
 	}
 	check(t, openSQLite(t, sqltest.NewDatabase(t, sqltest.SQLite)))
-	eachSite(t, func(t *testing.T, s *site) { check(t, s.connect(t)) })
+	eachSiteIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, s *site) { check(t, s.connect(t)) })
 }
 
 func TestWait_RetriesATimeoutThatAWrapperHides(t *testing.T) {
@@ -95,7 +95,7 @@ func TestWait_RetriesATimeoutThatAWrapperHides(t *testing.T) {
 }
 
 func TestWait_ReturnsWrongConnectionSettings(t *testing.T) {
-	eachSite(t, func(t *testing.T, s *site) {
+	eachSiteIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, s *site) {
 		open := func(dsn string) (client, error) { return mysql.Open(dsn, mysql.Options{}) }
 		settings := []string{"tls=true", "no_such_variable=1"}
 		if s.server.isPostgres() {

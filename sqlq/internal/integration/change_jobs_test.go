@@ -262,7 +262,7 @@ func TestChangeJobs_CancelsNoJobThatAConsumerHasClaimed(t *testing.T) {
 }
 
 func TestChangeJobs_NeedsOnlyThePrivilegesOfSingleChanges(t *testing.T) {
-	eachAccount(t, func(t *testing.T, owner *engine.Database, account func(string) *engine.Database) {
+	eachAccountIn(t, sqltest.ExtendedOnMariaDB, func(t *testing.T, owner *engine.Database, account func(string) *engine.Database) {
 		table := keeping("jobs")
 		addDelayed(t, sqltest.Create(t, owner, table), 5)
 		db := account("SELECT, UPDATE (retry_after, locked_until, processed_at, cause, unique_key)")

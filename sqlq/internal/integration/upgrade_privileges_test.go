@@ -23,7 +23,7 @@ import (
 // eachAccount runs test on each database server. account creates a user with privileges on the table
 // jobs, and connects as that user.
 func eachAccount(t *testing.T, test func(t *testing.T, owner *engine.Database, account func(privileges string) *engine.Database)) {
-	eachAccountIn(t, nil, test)
+	eachAccountIn(t, sqltest.ExtendedOnMySQL, test)
 }
 
 // eachAccountIn is like eachAccount, with other tiers for the databases.
