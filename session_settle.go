@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/settlemq/settle/internal/format/record"
 )
 
 // This file has the settlers of a session and their queue. Settlers pass verdicts to the source and
@@ -402,6 +404,9 @@ func (s *settleQueue) add(d *Delivery) bool {
 	}
 	s.items.push(d)
 	s.idle = false
+	if s.gathering && record.IsAwaited(d.Native, d.state.verdict.Action == ActionSnooze) {
+		s.gathering = false
+	}
 	s.wakeSettler()
 	return true
 }

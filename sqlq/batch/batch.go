@@ -156,20 +156,33 @@ func (s *store) add(ctx context.Context, tx engine.Execer, id, key string, publi
 	if err := s.admit(ctx, tx, id); err != nil {
 		return nil, err
 	}
+	return s.addAdmitted(ctx, tx, id, key, publish)
+}
+
+// addAdmitted is like add for a batch that cannot finish before tx ends.
+func (s *store) addAdmitted(ctx context.Context, tx engine.Execer, id, key string, publish func(engine.Execer) error) (map[string]int64, error) {
 	members := &schema.BatchTx{Execer: tx, ID: id, Added: make(map[string]int64)}
 	rejected := publish(members)
-	for queue, n := range members.Added {
-		if err := s.addPart(ctx, tx, id, queue, key, n); err != nil {
-			return nil, cmp.Or(fatal(rejected), err)
-		}
+	if err := s.addParts(ctx, tx, id, key, members.Added); err != nil {
+		return nil, cmp.Or(fatal(rejected), err)
 	}
 	return members.Added, rejected
 }
 
-func (s *store) addPart(ctx context.Context, tx engine.Execer, id, queue, key string, added int64) error {
-	_, err := s.exec(ctx, tx, "INSERT INTO "+s.parts+" (batch_id, queue, part_key, added) VALUES (:id, :queue, :key, :added)",
-		schema.Args{"id": id, "queue": queue, "key": key, "added": added})
-	return err
+// addParts inserts one part for the members that were added to each queue.
+func (s *store) addParts(ctx context.Context, tx engine.Execer, id, key string, added map[string]int64) error {
+	var parts []statement
+	for queue, n := range added {
+		parts = append(parts, s.newPart(id, queue, key, n))
+	}
+	return s.send(ctx, tx, parts...)
+}
+
+func (s *store) newPart(id, queue, key string, added int64) statement {
+	return statement{
+		text: "INSERT INTO " + s.parts + " (batch_id, queue, part_key, added) VALUES (:id, :queue, :key, :added)",
+		args: schema.Args{"id": id, "queue": queue, "key": key, "added": added},
+	}
 }
 
 // admit keeps a batch from finishing until tx ends, or returns why the batch accepts no members.

@@ -50,12 +50,14 @@ func (p *parent) Abandon(ctx context.Context) error {
 
 // Start implements [workflow.Job].
 func (p *parent) Start(ctx context.Context, children []settle.Message, keep workflow.StoreFunc) error {
-	return p.commit(ctx, children[0].Type, keep, func(ctx context.Context, s *store, tx engine.Execer, id string) error {
+	return p.commit(ctx, children[0].Type, keep, func(ctx context.Context, c *newCall) error {
 		msgs := cloneMessages(children)
-		if err := p.inheritPriority(ctx, s, tx, msgs); err != nil {
-			return err
+		for i := range msgs {
+			if msgs[i].Priority == workflow.InheritedPriority {
+				msgs[i].Priority = int(c.priority.Int64)
+			}
 		}
-		_, err := s.add(ctx, tx, id, schema.NewID(), func(tx engine.Execer) error { return p.publish(ctx, s, tx, msgs) })
+		_, err := c.addAdmitted(ctx, c.tx, c.id, schema.NewID(), func(tx engine.Execer) error { return p.publish(ctx, c.store, tx, msgs) })
 		if fatal(err) == nil { // the rejection of one child would recur
 			err = settle.Permanent(err)
 		}
@@ -72,34 +74,15 @@ func (p *parent) publish(ctx context.Context, s *store, tx engine.Execer, childr
 	})
 }
 
-// inheritPriority gives the job's priority to the children that have none.
-func (p *parent) inheritPriority(ctx context.Context, s *store, tx engine.Execer, children []settle.Message) (err error) {
-	var priority sql.NullInt64
-	if l := s.layout; l.Has(schema.RolePriority) {
-		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(schema.RolePriority, "t"), l.Ref(), l.Among("t"))
-		_, err = s.queryRow(ctx, tx, text, schema.Args{"among": s.db.Dialect.List(l.ParseIDs([]string{p.ID}))}, &priority)
-	}
-	for i := range children {
-		if children[i].Priority == workflow.InheritedPriority {
-			children[i].Priority = int(priority.Int64)
-		}
-	}
-	return err
-}
-
 // Renew implements [workflow.Job].
 func (p *parent) Renew(ctx context.Context, old string, children []workflow.Child, keep workflow.StoreFunc) error {
-	return p.commit(ctx, children[0].Message.Type, keep, func(ctx context.Context, s *store, tx engine.Execer, id string) error {
-		stored, err := p.readChildren(ctx, s, tx, []string{old})
+	return p.commit(ctx, children[0].Message.Type, keep, func(ctx context.Context, c *newCall) error {
+		s, tx, id := c.store, c.tx, c.id
+		revived, err := p.revivals(ctx, s, tx, old, children)
 		if err != nil {
 			return err
 		}
-		revivals := make(map[string]*admin.Ended, len(stored))
-		for _, child := range stored {
-			revivals[child.ID] = child.revival
-		}
 		var ids []any
-		var revived []admin.Ended
 		added := map[string]int64{}
 		for _, child := range children {
 			row, err := schema.ParseID(s.layout, child.ID)
@@ -107,9 +90,6 @@ func (p *parent) Renew(ctx context.Context, old string, children []workflow.Chil
 				return err
 			}
 			ids = append(ids, row)
-			if revival := revivals[child.ID]; child.Revive && revival != nil {
-				revived = append(revived, *revival)
-			}
 			if child.Pending || child.Final != "" { // any other may be in a dead-letter queue, which is no queue of the batch
 				added[child.Queue]++
 			}
@@ -120,10 +100,8 @@ func (p *parent) Renew(ctx context.Context, old string, children []workflow.Chil
 				return err
 			}
 		}
-		for queue, n := range added {
-			if err := s.addPart(ctx, tx, id, queue, schema.NewID(), n); err != nil {
-				return err
-			}
+		if err := s.addParts(ctx, tx, id, schema.NewID(), added); err != nil {
+			return err
 		}
 		if _, err := s.deleteBatchesIn(ctx, tx, []string{old}); err != nil {
 			return err
@@ -132,8 +110,56 @@ func (p *parent) Renew(ctx context.Context, old string, children []workflow.Chil
 	})
 }
 
+// revivals returns how the selected children of a batch run again. It reads them anew, because an operator may have
+// let one use its only attempt while the parent was running.
+func (p *parent) revivals(ctx context.Context, s *store, tx engine.Execer, batch string, children []workflow.Child) (all []admin.Ended, err error) {
+	selected := make(map[string]bool)
+	for _, child := range children {
+		if child.Revive {
+			selected[child.ID] = true
+		}
+	}
+	if len(selected) == 0 {
+		return nil, nil
+	}
+	stored, err := p.readChildren(ctx, s, tx, []string{batch})
+	for _, child := range stored {
+		if selected[child.ID] && child.revival != nil {
+			all = append(all, *child.revival)
+		}
+	}
+	return all, err
+}
+
+// newCall is a batch of children that an open transaction has created.
+type newCall struct {
+	*store
+	tx       engine.Execer
+	id       string
+	priority sql.NullInt64 // of the parent
+}
+
+// create inserts the batch and reads its parent, in one round trip.
+func (c *newCall) create(ctx context.Context, name string, parent int64) error {
+	l := c.layout
+	args := schema.Args{"id": c.id, "job": parent}
+	cancelledAncestors := 0
+	all := []statement{{c.belowCancelled("c.batch_id = " + c.fieldOf(schema.RoleBatch, ":job")), args, countRows(&cancelledAncestors)}}
+	if l.Has(schema.RolePriority) {
+		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s = :job", l.Out(schema.RolePriority, "t"), l.Ref(), c.column(schema.RoleID))
+		all = append(all, statement{text, args, into(&c.priority)})
+	}
+	// The queues of the children report their own problems, and a child may wait for days.
+	all = append(all, c.creation(c.id, Closed, schema.WakesParent, &definition{name: name, notes: notes{StallAfter: -1}})...)
+	all = append(all, statement{text: "INSERT INTO " + c.children + " (batch_id, job_id) VALUES (:id, :job)", args: args})
+	if err := c.send(ctx, c.tx, all...); err != nil || cancelledAncestors == 0 {
+		return err
+	}
+	return settle.Permanent(workflow.ErrBelowCancelled)
+}
+
 // commit creates a batch of the parent's children in one transaction. fill adds its members.
-func (p *parent) commit(ctx context.Context, name string, keep workflow.StoreFunc, fill func(context.Context, *store, engine.Execer, string) error) error {
+func (p *parent) commit(ctx context.Context, name string, keep workflow.StoreFunc, fill func(context.Context, *newCall) error) error {
 	// The connection is that of the queue's own account. Publish middleware still sees the handler's context.
 	own := p.Values.Replace(ctx)
 	noting, wakeConsumers := p.bs.db.Noting(ctx)
@@ -143,18 +169,14 @@ func (p *parent) commit(ctx context.Context, name string, keep workflow.StoreFun
 			return err
 		}
 		return database.CommitLimited(own, s.db, func(tx engine.Execer) error {
-			if below, err := s.hasCancelledAncestor(own, tx, parent); below || err != nil {
-				return cmp.Or(err, settle.Permanent(workflow.ErrBelowCancelled))
-			}
-			id := p.bs.newBatch().id
-			// The queues of the children report their own problems, and a child may wait for days.
-			if err := s.create(own, tx, id, &definition{name: name, notes: notes{StallAfter: -1}, parentJob: parent}); err != nil {
+			c := &newCall{store: s, tx: tx, id: p.bs.newBatch().id}
+			if err := c.create(own, name, parent); err != nil {
 				return err
 			}
-			if err := fill(noting, s, tx, id); err != nil {
+			if err := fill(noting, c); err != nil {
 				return err
 			}
-			return keep(own, tx, id)
+			return keep(own, tx, c.id)
 		})
 	})
 	if err == nil {
@@ -215,11 +237,18 @@ func (b *Batch) ParentJob(ctx context.Context) (id string, err error) {
 }
 
 // parentJob returns the parent of a batch that holds children.
-func (s *store) parentJob(ctx context.Context, ex driver.Execer, batch string) (string, error) {
-	var parent int64
-	found, err := s.queryRow(ctx, ex, "SELECT job_id FROM "+s.children+" WHERE batch_id = :id", schema.Args{"id": batch}, &parent)
-	if !found {
-		return "", err
-	}
-	return strconv.FormatInt(parent, 10), err
+func (s *store) parentJob(ctx context.Context, ex driver.Execer, batch string) (job string, err error) {
+	q := s.parentJobQuery(batch, &job)
+	err = s.query(ctx, ex, q.text, q.args, q.scan)
+	return job, err
+}
+
+// parentJobQuery returns the query of parentJob. It leaves job unchanged if the batch has no parent.
+func (s *store) parentJobQuery(batch string, job *string) statement {
+	return statement{"SELECT job_id FROM " + s.children + " WHERE batch_id = :id", schema.Args{"id": batch}, func(rows driver.Rows) error {
+		var id int64
+		err := rows.Scan(&id)
+		*job = strconv.FormatInt(id, 10)
+		return err
+	}}
 }

@@ -39,12 +39,6 @@ func (s *store) belowCancelled(condition string) string {
 		s.children, condition, s.fieldOf(schema.RoleBatch, "a.job_id"), maxAncestors, s.fieldOf(schema.RoleFinalState, "a.job_id"), sqlq.FinalCancelled)
 }
 
-// hasCancelledAncestor reports whether a job descends from a cancelled one.
-func (s *store) hasCancelledAncestor(ctx context.Context, tx engine.Execer, job int64) (bool, error) {
-	found, err := s.idsIn(ctx, tx, s.belowCancelled("c.batch_id = "+s.fieldOf(schema.RoleBatch, ":job")), schema.Args{"job": job})
-	return len(found) > 0, err
-}
-
 // findOrphans returns those of the batches whose children nobody waits for: their parent has completed or is gone, or
 // it is dead and has a cancelled ancestor. The children of any other dead job continue, because it may be resumed.
 func (s *store) findOrphans(ctx context.Context, batches []string) ([]string, error) {

@@ -40,8 +40,8 @@ func (p *parent) Finish(ctx context.Context, calls []workflow.Final, keep workfl
 		}
 		return database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 			err := s.dropFailed(ctx, tx, failed)
-			for i := 0; err == nil && canRelease && i < len(released); i++ {
-				err = s.release(ctx, tx, released[i], parent)
+			if err == nil && canRelease {
+				err = s.send(ctx, tx, s.releases(released, parent)...)
 			}
 			if err != nil {
 				return err
@@ -150,15 +150,15 @@ func (s *store) dropTrees(ctx context.Context, tx engine.Execer, children []lock
 	return nil
 }
 
-// release marks the link of a batch as released, if it exists. It replaces the row, because the workers of parents
-// have no UPDATE privilege on that table.
-func (s *store) release(ctx context.Context, tx engine.Execer, batch string, parent int64) error {
-	args := schema.Args{"id": batch, "job": parent}
-	n, err := s.exec(ctx, tx, "DELETE FROM "+s.children+" WHERE batch_id = :id", args)
-	if n > 0 && err == nil {
-		_, err = s.exec(ctx, tx, fmt.Sprintf("INSERT INTO %s (batch_id, job_id, %s) VALUES (:id, :job, 1)", s.children, schema.ReleasedColumn), args)
+// releases returns the statements that mark the links of batches as released, unless those batches are gone. They
+// replace the rows, because the workers of parents have no UPDATE privilege on that table.
+func (s *store) releases(batches []string, parent int64) (all []statement) {
+	insert := fmt.Sprintf("INSERT INTO %s (batch_id, job_id, %s) SELECT id, :job, 1 FROM %s WHERE id = :id", s.children, schema.ReleasedColumn, s.batches)
+	for _, batch := range batches {
+		args := schema.Args{"id": batch, "job": parent}
+		all = append(all, statement{text: "DELETE FROM " + s.children + " WHERE batch_id = :id", args: args}, statement{text: insert, args: args})
 	}
-	return err
+	return all
 }
 
 // releaseRecheck is how often a process looks for the column of released children while that is missing.

@@ -74,11 +74,7 @@ func (s *store) readChildrenTable(ctx context.Context) error {
 
 // wakeParent makes the parent of a batch due, in the transaction that finishes the batch in a state. It returns
 // sqlq.ErrInFlight if the batch must wait for its parent.
-func (s *store) wakeParent(ctx context.Context, tx engine.Execer, batch string, state State) error {
-	job, err := s.parentJob(ctx, tx, batch)
-	if err != nil {
-		return err
-	}
+func (s *store) wakeParent(ctx context.Context, tx engine.Execer, job, batch string, state State) error {
 	// A cancellation may reach a job after its children. The job must not see them fail meanwhile, and compensate.
 	if state == Cancelled {
 		if awaits, err := s.awaitsCancellation(ctx, tx, job); awaits || err != nil {

@@ -149,9 +149,18 @@ func (t *tally) add(category, of, n int) {
 }
 
 // count fills in the counts of batches that have the same dead-letter table. It uses one statement, and so
-// one snapshot: a member that moves between the job table and a dead-letter table is counted once. deadRows
-// is how many of the dead members have not been erased. A [schema.InMemorySorter] takes only one batch.
-func (s *store) count(ctx context.Context, ex driver.Execer, batches ...*row) (deadRows int, err error) {
+// one snapshot: a member that moves between the job table and a dead-letter table is counted once.
+// A [schema.InMemorySorter] takes only one batch.
+func (s *store) count(ctx context.Context, ex driver.Execer, batches ...*row) error {
+	query, fillIn := s.counting(batches...)
+	err := s.query(ctx, ex, query.text, query.args, query.scan)
+	fillIn()
+	return err
+}
+
+// counting returns the query of [store.count], and the function that fills in the counts afterwards. deadRows is how
+// many of the dead members have not been erased.
+func (s *store) counting(batches ...*row) (query statement, fillIn func() (deadRows int)) {
 	several := len(batches) > 1
 	ids := make([]any, len(batches))
 	tallies := make(map[string]*tally, len(batches))
@@ -159,8 +168,9 @@ func (s *store) count(ctx context.Context, ex driver.Execer, batches ...*row) (d
 		ids[i] = r.ID
 		tallies[r.ID] = new(tally)
 	}
-	args := schema.Args{"id": ids[0], "among": s.db.Dialect.List(ids)}
-	err = s.query(ctx, ex, s.countQuery(batches[0].deadTable, several), args, func(rows driver.Rows) error {
+	query.text = s.countQuery(batches[0].deadTable, several)
+	query.args = schema.Args{"id": ids[0], "among": s.db.Dialect.List(ids)}
+	query.scan = func(rows driver.Rows) error {
 		var id string
 		var category, of, n int
 		if err := rows.Scan(&id, &category, &of, &n); err != nil {
@@ -175,15 +185,17 @@ func (s *store) count(ctx context.Context, ex driver.Execer, batches ...*row) (d
 		}
 		t.add(category, of, n)
 		return nil
-	})
-	for _, r := range batches {
-		t := tallies[r.ID]
-		t.Unknown += max(t.deleted, 0)
-		t.Total = t.Pending + t.Succeeded + t.Failures() + t.Unknown
-		r.Counts = t.Counts
-		deadRows += t.deadRows
 	}
-	return deadRows, err
+	return query, func() (deadRows int) {
+		for _, r := range batches {
+			t := tallies[r.ID]
+			t.Unknown += max(t.deleted, 0)
+			t.Total = t.Pending + t.Succeeded + t.Failures() + t.Unknown
+			r.Counts = t.Counts
+			deadRows += t.deadRows
+		}
+		return deadRows
+	}
 }
 
 // countUnfinished fills in the current counts of the unfinished batches.
@@ -200,7 +212,7 @@ func (s *store) countUnfinished(ctx context.Context, rows []row) error {
 	}
 	for _, all := range byDeadTable {
 		for some := range slices.Chunk(all, most) {
-			if _, err := s.count(ctx, s.db.DB, some...); err != nil {
+			if err := s.count(ctx, s.db.DB, some...); err != nil {
 				return err
 			}
 		}

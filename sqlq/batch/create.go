@@ -23,7 +23,6 @@ type Option func(*definition, *store) error
 type definition struct {
 	name        string
 	parent      *Batch
-	parentJob   int64 // the job whose children the batch holds, or 0
 	notes       notes
 	completions []completion
 	messages    []settle.Message // of the completions
@@ -182,31 +181,26 @@ func (s *store) define(ctx context.Context, options []Option) (*definition, erro
 }
 
 func (s *store) create(ctx context.Context, tx engine.Execer, id string, d *definition) error {
-	var parent any
 	if d.parent != nil {
 		if err := s.admit(ctx, tx, d.parent.id); err != nil {
 			return fmt.Errorf("parent %q: %w", d.parent.id, err)
 		}
-		parent = d.parent.id
 	}
 	completions, err := json.Marshal(d.completions)
 	if err != nil {
 		return err
 	}
-	state := Open
-	if d.parentJob != 0 { // its members are added in this transaction
-		state = Closed
-		completions = []byte(schema.WakesParent)
+	return s.send(ctx, tx, s.creation(id, Open, string(completions), d)...)
+}
+
+// creation returns the statements that insert a batch and its guard.
+func (s *store) creation(id string, state State, completions string, d *definition) []statement {
+	var parent any
+	if d.parent != nil {
+		parent = d.parent.id
 	}
-	args := schema.Args{"id": id, "parent": parent, "name": d.name, "dead": s.options.DeadTable, "completions": string(completions), "notes": d.notes.value()}
-	_, err = s.exec(ctx, tx, fmt.Sprintf("INSERT INTO %s (id, parent_id, name, state, created_at, dead_table, completions, counts) VALUES (:id, :parent, :name, '%s', %s, :dead, :completions, :notes)",
-		s.batches, state, s.side.Clock()), args)
-	if err != nil {
-		return err
-	}
-	if err := s.addPart(ctx, tx, id, "", guardKey, 0); err != nil || d.parentJob == 0 {
-		return err
-	}
-	_, err = s.exec(ctx, tx, "INSERT INTO "+s.children+" (batch_id, job_id) VALUES (:id, :job)", schema.Args{"id": id, "job": d.parentJob})
-	return err
+	text := fmt.Sprintf("INSERT INTO %s (id, parent_id, name, state, created_at, dead_table, completions, counts) VALUES (:id, :parent, :name, '%s', %s, :dead, :completions, :notes)",
+		s.batches, state, s.side.Clock())
+	args := schema.Args{"id": id, "parent": parent, "name": d.name, "dead": s.options.DeadTable, "completions": completions, "notes": d.notes.value()}
+	return []statement{{text: text, args: args}, s.newPart(id, "", guardKey, 0)}
 }

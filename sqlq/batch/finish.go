@@ -54,7 +54,7 @@ func (s *store) candidates(ctx context.Context, ids []string) (all []candidate, 
 }
 
 // tryFinish finishes a candidate unless it has a pending member, and records a failure.
-func (s *store) tryFinish(ctx context.Context, c candidate) (done bool, err error) {
+func (s *store) tryFinish(ctx context.Context, c candidate) (result finishResult, err error) {
 	var v survey
 	if c.unsure {
 		var reused bool
@@ -62,103 +62,119 @@ func (s *store) tryFinish(ctx context.Context, c candidate) (done bool, err erro
 		v, reused, err = s.findPending(search, s.polled, c.surveyKey)
 		cancel()
 		if err != nil || reused || len(v.pending) > 0 {
-			return false, cmp.Or(err, v.failure)
+			return result, cmp.Or(err, v.failure)
 		}
 	}
 	call, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	done, err = s.finish(call, c.id)
+	result, err = s.finish(call, c.id)
 	if err != nil {
 		v.failure = err
 		s.polled.put(c.surveyKey, v)
 		noteErr := s.noteFailure(ctx, c.id, err)
 		s.noteCheck.Record(ctx, s.logger(ctx), noteTask, noteErr)
 	}
-	return done, err
+	return result, err
 }
 
-// finish finishes a batch if it can. It returns false if the batch must wait, or another process
-// has finished it.
-func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
+// finishResult is the result of trying to finish a batch.
+type finishResult struct {
+	done       bool   // false if the batch must wait, or another process has finished it
+	heldParent string // the id of the parent job, if the batch waits only for that
+}
+
+// finish finishes a batch if it can.
+func (s *store) finish(ctx context.Context, id string) (finishResult, error) {
+	var b *endedBatch
 	var jobs []completion
-	var parent string
 	noting, wakeParent := s.db.Noting(ctx)
-	err = database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
-		st, err := s.verdict(ctx, tx, id)
-		if done = st != nil; !done {
+	err := database.CommitLimited(ctx, s.db, func(tx engine.Execer) (err error) {
+		if b, err = s.verdict(ctx, tx, id); b == nil {
 			return err
 		}
-		parent = st.Parent
-		var stored string
-		var now int64
-		if _, err := s.queryRow(ctx, tx, fmt.Sprintf("SELECT completions, %s FROM %s WHERE id = :id", s.side.Clock(), s.batches), schema.Args{"id": id}, &stored, &now); err != nil {
-			return err
-		}
-		st.Finished = time.UnixMicro(now).UTC()
-		if jobs, err = completionsFor(stored, st.State); err != nil {
+		if jobs, err = completionsFor(b.completions, b.State); err != nil {
 			return fmt.Errorf("reading its completion jobs: %w", err)
 		}
-		counts, _ := json.Marshal(st.Counts)
-		args := schema.Args{"id": id, "state": string(st.State), "at": now, "counts": string(counts), "completions": withoutContent(jobs)}
-		if stored == schema.WakesParent {
-			args["completions"] = stored
-			if err := s.wakeParent(noting, tx, id, st.State); err != nil {
+		counts, _ := json.Marshal(b.Counts)
+		args := schema.Args{"id": id, "state": string(b.State), "at": b.Finished.UnixMicro(), "counts": string(counts), "completions": withoutContent(jobs)}
+		if b.completions == schema.WakesParent {
+			args["completions"] = b.completions
+			if err := s.wakeParent(noting, tx, b.parentJob, id, b.State); err != nil {
 				return err
 			}
 		}
-		for _, text := range []string{"UPDATE " + s.batches + " SET state = :state, finished_at = :at, counts = :counts, completions = :completions WHERE id = :id", "DELETE FROM " + s.guard()} {
-			if _, err := s.exec(ctx, tx, text, args); err != nil {
-				return err
-			}
+		update := "UPDATE " + s.batches + " SET state = :state, finished_at = :at, counts = :counts, completions = :completions WHERE id = :id"
+		if err := s.send(ctx, tx, statement{text: update, args: args}, statement{text: "DELETE FROM " + s.guard(), args: args}); err != nil {
+			return err
 		}
-		return s.enqueueCompletions(ctx, tx, jobs, st)
+		return s.enqueueCompletions(ctx, tx, jobs, &b.Status)
 	})
-	if errors.Is(err, sqlq.ErrInFlight) {
-		return false, nil
+	if b != nil && errors.Is(err, sqlq.ErrInFlight) {
+		return finishResult{heldParent: b.parentJob}, nil
 	}
-	if err != nil || !done {
-		return false, err
+	if err != nil || b == nil {
+		return finishResult{}, err
 	}
 	wakeParent()
-	if parent != "" {
-		s.announce(database.BatchNotice{ID: parent})
+	if b.Parent != "" {
+		s.announce(database.BatchNotice{ID: b.Parent})
 	}
 	for _, c := range jobs {
 		s.jobs.WithQueue(cmp.Or(c.Prepared, &c).To).Wake()
 	}
-	return true, nil
+	return finishResult{done: true}, nil
 }
 
-// verdict locks a batch and returns its final status, or nil if it cannot finish now.
-func (s *store) verdict(ctx context.Context, tx engine.Execer, id string) (*Status, error) {
-	if locked, err := s.queryRow(ctx, tx, s.unlocked("SELECT 1 FROM "+s.guard()), schema.Args{"id": id}, new(int)); !locked {
+// endedBatch is a locked batch that has no pending member.
+type endedBatch struct {
+	row                // with its final status
+	completions string // as they are stored
+	parentJob   string // the id of the job whose children it holds, or empty
+}
+
+// verdict locks a batch and returns it with its final status, or nil if it cannot finish now. It takes two round trips.
+func (s *store) verdict(ctx context.Context, tx engine.Execer, id string) (*endedBatch, error) {
+	b := new(endedBatch)
+	args := schema.Args{"id": id}
+	guards := 0
+	lockGuard := statement{s.unlocked("SELECT 1 FROM " + s.guard()), args, countRows(&guards)}
+	lockRow := statement{s.unlocked("SELECT " + rowFields + ", completions FROM " + s.batches + " WHERE id = :id"), args, func(rows driver.Rows) (err error) {
+		b.row, err = scanRow(rows, &b.completions)
+		return err
+	}}
+	if err := s.send(ctx, tx, lockGuard, lockRow); err != nil || guards == 0 || b.State != Closed && b.State != Cancelling {
 		return nil, err
 	}
-	rows, err := s.rows(ctx, tx, s.unlocked(s.selectRows("id = :id")), schema.Args{"id": id})
-	if err != nil || len(rows) == 0 || rows[0].State != Closed && rows[0].State != Cancelling {
-		return nil, err
-	}
-	r := rows[0]
+
+	var reads []statement
 	locked := 0
-	for _, table := range slices.Compact([]string{"", r.deadTable}) {
+	for _, table := range slices.Compact([]string{"", b.deadTable}) {
 		// InnoDB locks the row itself only if the query reads a column that is not in the index.
 		text := s.unlocked(fmt.Sprintf("SELECT %s FROM %s", s.column(schema.RoleAttempt), s.unprocessed(table, ":id")))
-		if err := s.query(ctx, tx, text, schema.Args{"id": id}, func(driver.Rows) error { locked++; return nil }); err != nil {
-			return nil, err
-		}
+		reads = append(reads, statement{text, args, countRows(&locked)})
 	}
-	if deadRows, err := s.count(ctx, tx, &r); err != nil || r.Pending > 0 || deadRows != locked {
+	var now int64
+	count, fillIn := s.counting(&b.row)
+	reads = append(reads, count, statement{"SELECT " + s.side.Clock(), args, into(&now)})
+	if b.completions == schema.WakesParent {
+		reads = append(reads, s.parentJobQuery(id, &b.parentJob))
+	}
+	if err := s.send(ctx, tx, reads...); err != nil {
 		return nil, err
 	}
-	switch {
-	case r.State == Cancelling:
-		r.State = Cancelled
-	case r.Failures() > 0:
-		r.State = Failed
-	case r.Unknown > 0:
-		r.State = Unknown
-	default:
-		r.State = Succeeded
+	if deadRows := fillIn(); b.Pending > 0 || deadRows != locked {
+		return nil, nil
 	}
-	return &r.Status, nil
+	b.Finished = time.UnixMicro(now).UTC()
+	switch {
+	case b.State == Cancelling:
+		b.State = Cancelled
+	case b.Failures() > 0:
+		b.State = Failed
+	case b.Unknown > 0:
+		b.State = Unknown
+	default:
+		b.State = Succeeded
+	}
+	return b, nil
 }

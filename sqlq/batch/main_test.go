@@ -221,9 +221,9 @@ func (f *fixture) poll() {
 // waits checks that a batch cannot finish, even if a poll had found it without pending members.
 func (f *fixture) waits(b *Batch) {
 	f.t.Helper()
-	finished, err := f.store().finish(f.t.Context(), b.id)
+	result, err := f.store().finish(f.t.Context(), b.id)
 	require.NoError(f.t, err)
-	require.False(f.t, finished, "the batch finished early")
+	require.False(f.t, result.done, "the batch finished early")
 }
 
 // finishes polls until the batch has finished, and checks its status and its completion jobs.

@@ -83,7 +83,7 @@ func (b *Batch) Status(ctx context.Context) (st Status, err error) {
 	err = b.bs.runOnPool(ctx, b.doing("reading"), func(ctx context.Context, s *store) error {
 		r, err := s.row(ctx, b.id)
 		if err == nil && r.Finished.IsZero() {
-			_, err = s.count(ctx, s.db.DB, &r)
+			err = s.count(ctx, s.db.DB, &r)
 		}
 		st = r.Status
 		return err

@@ -90,18 +90,51 @@ func (s *store) query(ctx context.Context, ex driver.Execer, text string, args s
 	if !s.postgres() {
 		return s.side.Query(database.StatementContext(ctx, s.db), ex, text, args, scan)
 	}
-	step, err := s.side.Step(text, args)
-	if err != nil {
-		return err
+	return s.send(ctx, ex, statement{text, args, scan})
+}
+
+// statement is an argument of [store.send].
+type statement struct {
+	text string
+	args schema.Args
+	scan func(driver.Rows) error // reads one row; nil for a write
+}
+
+// send runs statements in order, and in one round trip if the driver can.
+func (s *store) send(ctx context.Context, tx driver.Execer, statements ...statement) (err error) {
+	if len(statements) == 0 {
+		return nil
 	}
-	step.Walk = true
-	step.Rows = func(rows driver.Rows) (err error) {
-		for err == nil && rows.Next() {
-			err = scan(rows)
+	steps := make([]driver.Step, len(statements))
+	for i, st := range statements {
+		if steps[i], err = s.side.Step(st.text, st.args); err != nil {
+			return err
 		}
-		return err
+		if st.scan == nil {
+			continue
+		}
+		steps[i].Walk = true
+		steps[i].Rows = func(rows driver.Rows) (err error) {
+			for err == nil && rows.Next() {
+				err = st.scan(rows)
+			}
+			return err
+		}
 	}
-	return ex.Batch(ctx, []driver.Step{step})
+	return tx.Batch(database.StatementContext(ctx, s.db), steps)
+}
+
+// into returns the scan of a query that has at most one row.
+func into(dest ...any) func(driver.Rows) error {
+	return func(rows driver.Rows) error { return rows.Scan(dest...) }
+}
+
+// countRows returns a scan that adds the number of rows to n.
+func countRows(n *int) func(driver.Rows) error {
+	return func(driver.Rows) error {
+		*n++
+		return nil
+	}
 }
 
 // ids returns the only column of a query.

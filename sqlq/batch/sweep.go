@@ -117,11 +117,11 @@ func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
 	}
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // so that processes share the work
 	for _, c := range all {
-		done, failed := s.tryFinish(ctx, c)
+		result, failed := s.tryFinish(ctx, c)
 		if failed != nil && err == nil {
 			err = fmt.Errorf("finishing batch %q: %w", c.id, failed)
 		}
-		if done {
+		if result.done {
 			pause = min(pollRest*took, maxRest) // the next page may have more
 		} else {
 			s.sweep.keep(c.id)

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/internal/util/outage"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // consumer is an open consumer of a queue. It waits for rows and passes their settlements to the
@@ -318,12 +319,17 @@ func (s *consumer) wake(jobs []job) {
 	}
 }
 
-// announceBatch names the batch of a row to the batch service, if a committed settlement has ended the row.
+// announceBatch tells the batch service that a committed settlement has ended a member, or has released a job that
+// may be a parent.
 func (s *consumer) announceBatch(j *job) {
 	switch j.s.Verdict.Action {
 	case settle.ActionAck, settle.ActionEvent, settle.ActionDrop, settle.ActionDeadLetter:
 		if j.row.batch != "" {
 			database.AnnounceBatch(s.queue.DB, s.layout.Name, database.BatchNotice{ID: j.row.batch})
+		}
+	case settle.ActionRetry, settle.ActionRelease, settle.ActionSnooze:
+		if j.row.usesSteps.Load() {
+			database.AnnounceBatch(s.queue.DB, s.layout.Name, database.BatchNotice{Released: schema.IDText(j.row.id)})
 		}
 	}
 }

@@ -47,6 +47,7 @@ type row struct {
 	holdsBack  bool                     // it is counted in prefetcher.suspects; guarded by prefetcher.mu
 	prefetched atomic.Bool              // the prefetcher has claimed it, and Receive has not taken it
 	progressed atomic.Bool              // see [row.NoteProgress]
+	usesSteps  atomic.Bool              // its handler has called a step or a wait
 	synced     bool                     // SyncClaim was called; only its worker uses this
 }
 

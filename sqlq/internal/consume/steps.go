@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -33,6 +34,7 @@ func (r *row) StepStore() steplog.Store {
 	if !r.sess.layout.Has(schema.RoleSteps) {
 		return nil
 	}
+	r.usesSteps.Store(true)
 	return &stepStore{r: r}
 }
 
@@ -138,6 +140,20 @@ func (st *stepStore) keepIfCancelled(ctx context.Context, w *steplog.Write) (kep
 	vs := s.valuesOf(st.r)
 	vs.Steps = schema.ValuesOfSteps(w)
 	return st.apply(ctx, nil, s.stmts.Steps.WriteCancelled, &vs, w)
+}
+
+// awaitedChildren is how many children of a call are settled without delay. The others belong to a large call, which
+// gains more from shared transactions.
+const awaitedChildren = 16
+
+// IsAwaited implements [record.Awaited]. Nothing can end a job's wait before its snooze has committed, and a parent
+// waits for the settlements of its children.
+func (r *row) IsAwaited(snoozes bool) bool {
+	if snoozes || r.batch == "" {
+		return snoozes && r.usesSteps.Load()
+	}
+	position, err := strconv.Atoi(r.Headers.Get(workflow.ChildHeader))
+	return err == nil && position < awaitedChildren
 }
 
 // Origin implements [workflow.Row].

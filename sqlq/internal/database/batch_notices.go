@@ -13,6 +13,9 @@ type BatchNotice struct {
 	Cancelling bool
 	// Uncommitted reports that the change belongs to a transaction whose commit will not be reported.
 	Uncommitted bool
+	// Released is the id of a job with steps that its worker has returned to the queue. It may be a parent whose
+	// children have ended meanwhile. The other fields are then unset.
+	Released string
 }
 
 type batchListener struct {
