@@ -155,7 +155,7 @@ func TestWaits_CostFewCommitsAndNoTimer(t *testing.T) {
 		took time.Duration
 		cost cost
 	}{
-		"Call": {wait: call, took: time.Millisecond, cost: cost{3, 23}},
+		"Call": {wait: call, took: time.Millisecond, cost: cost{2, 19}},
 		"Call whose child ends before its parent is released": {
 			wait: func(ctx context.Context, name string) error {
 				err := call(ctx, name)
@@ -164,14 +164,14 @@ func TestWaits_CostFewCommitsAndNoTimer(t *testing.T) {
 				}
 				return err
 			},
-			took: 2 * time.Millisecond, cost: cost{3, 29},
+			took: 2 * time.Millisecond, cost: cost{2, 25},
 		},
 		"Map of 3": {
 			wait: func(ctx context.Context, name string) error {
 				_, err := flow.Map(ctx, name, []string{"1ms", "2ms", "3ms"})
 				return err
 			},
-			took: 3 * time.Millisecond, cost: cost{3, 25},
+			took: 3 * time.Millisecond, cost: cost{2, 21},
 		},
 		"Sleep": {
 			wait: func(ctx context.Context, name string) error { return job.Sleep(ctx, name, 20*time.Millisecond) },

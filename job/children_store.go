@@ -32,25 +32,25 @@ func (c *stepCall) startChildren(ctx context.Context, job workflow.Job, msgs []s
 	if len(msgs) == 0 {
 		return c.store(ctx, history.Storing(entry))
 	}
-	return c.commitBatch(ctx, entry, func(store workflow.StoreFunc) error { return job.Start(ctx, msgs, store) })
+	return c.commitBatch(ctx, entry, func(prepare workflow.PrepareFunc) error { return job.Start(ctx, msgs, prepare) })
 }
 
 // commitBatch stores entry in the transaction that creates its batch, and stops the call's branch.
-func (c *stepCall) commitBatch(ctx context.Context, entry steplog.Entry, transact func(workflow.StoreFunc) error) error {
+func (c *stepCall) commitBatch(ctx context.Context, entry steplog.Entry, transact func(workflow.PrepareFunc) error) error {
 	s := c.stepper
 	if err := s.takeTurn(ctx); err != nil {
 		return err
 	}
 	defer s.endTurn()
-	err := s.commit(ctx, func(batch string) history.Change {
+	err := s.commit(ctx, func(batch string) (*history.Revision, error) {
 		entry.Batch = batch
-		return history.Storing(s.Waiting(entry))
+		return s.Prepare(c.withCarried(history.Storing(s.Waiting(entry))), time.Now())
 	}, transact)
 	// The job waits until the cancellation reaches it, or the ancestor is resumed. An error could make it compensate.
 	if errors.Is(err, workflow.ErrBelowCancelled) {
 		return c.waitUntil("has a cancelled ancestor", time.Now().Add(ancestorRecheck))
 	}
-	if err != nil {
+	if err := c.stored(err); err != nil {
 		return err
 	}
 	return c.waitForChildren(entry)
@@ -108,7 +108,7 @@ func (c *stepCall) awaitChildren(ctx context.Context, job workflow.Job, entry st
 		return c.ChildrenEnded(entry, children).Children, nil
 	}
 	entry.Revive = false
-	return nil, c.commitBatch(ctx, entry, func(store workflow.StoreFunc) error { return job.Renew(ctx, entry.Batch, children, store) })
+	return nil, c.commitBatch(ctx, entry, func(prepare workflow.PrepareFunc) error { return job.Renew(ctx, entry.Batch, children, prepare) })
 }
 
 // passSkippedCalls lets the calls inside a stored step become final. Its function, which has gone past them, does not

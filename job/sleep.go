@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/settlemq/settle/internal/format/steplog"
@@ -49,8 +50,17 @@ func wait(ctx context.Context, name, kind string, check func(context.Context, *s
 		defer cancel()
 	}
 	c := newCall(name, kind, nil)
+	c.isWait = true
 	return c.do(ctx, func() error {
+		if !c.Entry.At.IsZero() { // a stored wait may return without a write
+			if err := c.storeCarried(ctx); err != nil {
+				return err
+			}
+		}
 		err := check(ctx, c)
+		if failed := c.storeCarried(ctx); failed != nil {
+			return errors.Join(err, failed)
+		}
 		if err == nil {
 			c.ending = history.Finished
 		}

@@ -146,15 +146,19 @@ func (s *stepper) store(ctx context.Context, change history.Change) error {
 	if err != nil {
 		return err
 	}
-	return s.commit(ctx, func(string) history.Change { return change }, func(store workflow.StoreFunc) error {
-		return job.Finish(ctx, next.Finals, store)
-	})
+	revise := func(string) (*history.Revision, error) {
+		if next.OldHead == s.Head() {
+			return next, nil
+		}
+		return s.Prepare(change, time.Now()) // an earlier try has failed
+	}
+	return s.commit(ctx, revise, func(prepare workflow.PrepareFunc) error { return job.Finish(ctx, prepare) })
 }
 
 // write is like store for a caller that has the turn, and makes no call final. If one of the unconfirmed revisions
 // has committed, write adopts that one instead.
 func (s *stepper) write(ctx context.Context, change history.Change, unconfirmed ...*history.Revision) error {
-	next, err := s.Prepare(change, time.Now())
+	next, err := s.PrepareAlone(change, time.Now())
 	if err != nil {
 		return err
 	}
@@ -185,22 +189,24 @@ func (s *stepper) swap(ctx context.Context, next *history.Revision, unconfirmed 
 	return s.writeFailed(errStepsReverted)
 }
 
-// commit stores a change in the transaction that transact runs for the job's children. The change depends on the
+// commit stores a revision in the transaction that transact runs for the job's children. The revision depends on the
 // id of the batch, if the transaction creates one. The caller has the turn.
-func (s *stepper) commit(ctx context.Context, change func(batch string) history.Change, transact func(workflow.StoreFunc) error) error {
+func (s *stepper) commit(ctx context.Context, revise func(batch string) (*history.Revision, error), transact func(workflow.PrepareFunc) error) error {
 	log := s.outageLog()
 	for try := 1; ; try++ {
 		var sent []*history.Revision
-		err := transact(func(ctx context.Context, tx any, batch string) error {
-			next, err := s.Prepare(change(batch), time.Now())
+		err := transact(func(batch string) (workflow.Write, error) {
+			next, err := revise(batch)
 			if err != nil {
-				return err
+				return workflow.Write{}, err
 			}
-			sent = append(sent, next)
-			return s.swapIn(ctx, tx, next)
+			return workflow.Write{Finals: next.Finals, Store: func(ctx context.Context, tx any) error {
+				sent = []*history.Revision{next}
+				return s.swapIn(ctx, tx, next)
+			}}, nil
 		})
 		if err == nil {
-			s.Adopt(sent[len(sent)-1])
+			s.Adopt(sent[0])
 		} else if len(sent) > 0 || s.queue.Retryable(err) {
 			err = s.confirm(ctx, err, sent...)
 		}

@@ -157,7 +157,7 @@ func tryTx[Tx any](ctx context.Context, c *stepCall, db DB[Tx], work stepWork) (
 
 // commitTx stores entry in tx and commits. Its results are those of [tryTx].
 func commitTx[Tx any](ctx context.Context, s *stepper, tx engine.HandlerTx[Tx], entry steplog.Entry) (lost bool, err error) {
-	next, err := s.Prepare(history.Storing(entry), time.Now())
+	next, err := s.PrepareAlone(history.Storing(entry), time.Now())
 	if err != nil {
 		return false, err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,6 +41,10 @@ type stepCall struct {
 	stepper *stepper
 	limits  policy         // the step's own
 	ending  history.Ending // Broken until the call knows better
+
+	// A wait runs no function, so its first write can make the earlier calls final that have only succeeded.
+	isWait  bool
+	carried []*history.Ended // those calls, until they are stored
 }
 
 // branchKey is the context key of a [*history.Branch]. The handler's context has none.
@@ -87,10 +92,26 @@ func (c *stepCall) prepare(ctx context.Context) error {
 	if err := c.stepper.load(ctx); err != nil {
 		return err
 	}
-	if passed := c.Passed(); !passed.IsEmpty() {
-		return c.store(ctx, passed)
+	passed := c.Passed()
+	c.carried = passed.Final
+	if c.isWait && !passed.HasFailures() {
+		return nil
 	}
-	return nil
+	return c.storeCarried(ctx)
+}
+
+// storeCarried makes the earlier calls final, unless a write of this call has done so.
+func (c *stepCall) storeCarried(ctx context.Context) error {
+	if len(c.carried) == 0 {
+		return nil
+	}
+	return c.store(ctx, history.Change{})
+}
+
+// withCarried returns a change that also makes the earlier calls final.
+func (c *stepCall) withCarried(change history.Change) history.Change {
+	change.Final = slices.Concat(c.carried, change.Final)
+	return change
 }
 
 // do makes a named call. body runs once the call has its entry, and sets c.ending.
@@ -121,10 +142,17 @@ func (c *stepCall) do(ctx context.Context, body func() error) (err error) {
 	return body()
 }
 
-// store stores a change. If a child that the handler has seen fail runs again, the call waits instead, and the
-// next run sees that child.
+// store stores a change.
 func (c *stepCall) store(ctx context.Context, change history.Change) error {
-	err := c.stepper.store(ctx, change)
+	return c.stored(c.stepper.store(ctx, c.withCarried(change)))
+}
+
+// stored records the result of a write, and returns the call's error. If a child that the handler has seen fail runs
+// again, the call waits instead, and the next run sees that child.
+func (c *stepCall) stored(err error) error {
+	if err == nil {
+		c.carried = nil
+	}
 	if errors.Is(err, workflow.ErrChildRevived) {
 		return c.waitUntil("follows a child job that runs again", time.Now())
 	}

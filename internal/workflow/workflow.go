@@ -69,14 +69,13 @@ type Job interface {
 	// Children returns the children of those batches that have finished, each list in any order. A batch that no
 	// longer exists counts as finished.
 	Children(ctx context.Context, batches []string) (map[string][]Child, error)
-	// Start enqueues children as a new batch. It calls store in the same transaction, possibly several times. A child
+	// Start enqueues children as a new batch. The same transaction applies the result of prepare. A child
 	// whose Priority is [InheritedPriority] gets that of the job.
-	Start(ctx context.Context, children []settle.Message, store StoreFunc) error
+	Start(ctx context.Context, children []settle.Message, prepare PrepareFunc) error
 	// Renew is like Start for the children of a finished batch. It runs those again whose Revive is set.
-	Renew(ctx context.Context, batch string, children []Child, store StoreFunc) error
-	// Finish makes calls final, and calls store without a batch in the same transaction. It fails with
-	// [ErrChildRevived] if a failed child is pending again, or has ended in another way.
-	Finish(ctx context.Context, calls []Final, store StoreFunc) error
+	Renew(ctx context.Context, batch string, children []Child, prepare PrepareFunc) error
+	// Finish only applies the result of prepare, which it calls without a batch.
+	Finish(ctx context.Context, prepare PrepareFunc) error
 }
 
 // InheritedPriority is the priority of a child for which the program has set none.
@@ -103,8 +102,16 @@ var ErrBelowCancelled = errors.New("an ancestor of the job was cancelled")
 // steps do not show one that happens beside a wait.
 type SnoozeNoter interface{ NoteSnooze() }
 
-// StoreFunc stores the id of a batch in its parent's steps. tx is the argument for steplog.Store.Swap.
-type StoreFunc func(ctx context.Context, tx any, batch string) error
+// PrepareFunc returns the write that stores the id of a batch in its parent's steps. It is called at most once.
+type PrepareFunc func(batch string) (Write, error)
+
+// Write is a write of a job's steps, with the calls that it makes final. Its transaction fails with [ErrChildRevived]
+// if a failed child of one of them is pending again, or has ended in another way.
+type Write struct {
+	Finals []Final
+	// Store writes the steps, and may be called several times. tx is the argument for steplog.Store.Swap.
+	Store func(ctx context.Context, tx any) error
+}
 
 // Child is the stored state of a child job.
 type Child struct {

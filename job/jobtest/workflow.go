@@ -93,11 +93,11 @@ type family struct {
 
 func (f *family) IsOrdered() bool { return false }
 
-func (f *family) Start(ctx context.Context, children []settle.Message, store workflow.StoreFunc) error {
+func (f *family) Start(ctx context.Context, children []settle.Message, prepare workflow.PrepareFunc) error {
 	f.mu.Lock()
-	defer f.mu.Unlock()
-	batch := strconv.Itoa(len(f.batches))
-	if err := store(ctx, nil, batch); err != nil || f.parent == nil {
+	batch := strconv.Itoa(len(f.batches)) // a job makes one write at a time
+	f.mu.Unlock()
+	if err := f.apply(ctx, batch, prepare); err != nil || f.parent == nil {
 		return err
 	}
 	runners := make([]*Runner, len(children))
@@ -107,6 +107,8 @@ func (f *family) Start(ctx context.Context, children []settle.Message, store wor
 		}
 		runners[i] = newRunner(f.parent.t, f.parent.handler, f.parent.id+"."+batch+"."+strconv.Itoa(i), m)
 	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.batches = append(f.batches, runners)
 	return nil
 }
@@ -140,12 +142,16 @@ func (f *family) Children(_ context.Context, batches []string) (map[string][]wor
 	return finished, nil
 }
 
-// Finish has nothing to check, because no child runs during its parent's run.
-func (f *family) Finish(ctx context.Context, calls []workflow.Final, store workflow.StoreFunc) error {
-	if err := store(ctx, nil, ""); err != nil {
+// apply applies a write. It has nothing to check, because no child runs during its parent's run.
+func (f *family) apply(ctx context.Context, batch string, prepare workflow.PrepareFunc) error {
+	write, err := prepare(batch)
+	if err != nil {
 		return err
 	}
-	for _, call := range calls {
+	if err := write.Store(ctx, nil); err != nil {
+		return err
+	}
+	for _, call := range write.Finals {
 		for _, r := range f.members(call.Batch) {
 			r.isClosed = r.final != ""
 		}
@@ -153,8 +159,12 @@ func (f *family) Finish(ctx context.Context, calls []workflow.Final, store workf
 	return nil
 }
 
-func (f *family) Renew(ctx context.Context, batch string, children []workflow.Child, store workflow.StoreFunc) error {
-	if err := store(ctx, nil, batch); err != nil {
+func (f *family) Finish(ctx context.Context, prepare workflow.PrepareFunc) error {
+	return f.apply(ctx, "", prepare)
+}
+
+func (f *family) Renew(ctx context.Context, batch string, children []workflow.Child, prepare workflow.PrepareFunc) error {
+	if err := f.apply(ctx, batch, prepare); err != nil {
 		return err
 	}
 	for i, r := range f.members(batch) {

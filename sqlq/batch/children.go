@@ -49,8 +49,8 @@ func (p *parent) Abandon(ctx context.Context) error {
 }
 
 // Start implements [workflow.Job].
-func (p *parent) Start(ctx context.Context, children []settle.Message, keep workflow.StoreFunc) error {
-	return p.commit(ctx, children[0].Type, keep, func(ctx context.Context, c *newCall) error {
+func (p *parent) Start(ctx context.Context, children []settle.Message, prepare workflow.PrepareFunc) error {
+	return p.commit(ctx, children[0].Type, prepare, func(ctx context.Context, c *newCall) error {
 		msgs := cloneMessages(children)
 		for i := range msgs {
 			if msgs[i].Priority == workflow.InheritedPriority {
@@ -75,8 +75,8 @@ func (p *parent) publish(ctx context.Context, s *store, tx engine.Execer, childr
 }
 
 // Renew implements [workflow.Job].
-func (p *parent) Renew(ctx context.Context, old string, children []workflow.Child, keep workflow.StoreFunc) error {
-	return p.commit(ctx, children[0].Message.Type, keep, func(ctx context.Context, c *newCall) error {
+func (p *parent) Renew(ctx context.Context, old string, children []workflow.Child, prepare workflow.PrepareFunc) error {
+	return p.commit(ctx, children[0].Message.Type, prepare, func(ctx context.Context, c *newCall) error {
 		s, tx, id := c.store, c.tx, c.id
 		revived, err := p.revivals(ctx, s, tx, old, children)
 		if err != nil {
@@ -139,8 +139,8 @@ type newCall struct {
 	priority sql.NullInt64 // of the parent
 }
 
-// create inserts the batch and reads its parent, in one round trip.
-func (c *newCall) create(ctx context.Context, name string, parent int64) error {
+// create inserts the batch, reads its parent and sends further writes, in one round trip.
+func (c *newCall) create(ctx context.Context, name string, parent int64, further []statement) error {
 	l := c.layout
 	args := schema.Args{"id": c.id, "job": parent}
 	cancelledAncestors := 0
@@ -152,14 +152,14 @@ func (c *newCall) create(ctx context.Context, name string, parent int64) error {
 	// The queues of the children report their own problems, and a child may wait for days.
 	all = append(all, c.creation(c.id, Closed, schema.WakesParent, &definition{name: name, notes: notes{StallAfter: -1}})...)
 	all = append(all, statement{text: "INSERT INTO " + c.children + " (batch_id, job_id) VALUES (:id, :job)", args: args})
-	if err := c.send(ctx, c.tx, all...); err != nil || cancelledAncestors == 0 {
+	if err := c.send(ctx, c.tx, append(all, further...)...); err != nil || cancelledAncestors == 0 {
 		return err
 	}
 	return settle.Permanent(workflow.ErrBelowCancelled)
 }
 
 // commit creates a batch of the parent's children in one transaction. fill adds its members.
-func (p *parent) commit(ctx context.Context, name string, keep workflow.StoreFunc, fill func(context.Context, *newCall) error) error {
+func (p *parent) commit(ctx context.Context, name string, prepare workflow.PrepareFunc, fill func(context.Context, *newCall) error) error {
 	// The connection is that of the queue's own account. Publish middleware still sees the handler's context.
 	own := p.Values.Replace(ctx)
 	noting, wakeConsumers := p.bs.db.Noting(ctx)
@@ -168,15 +168,27 @@ func (p *parent) commit(ctx context.Context, name string, keep workflow.StoreFun
 		if err != nil {
 			return err
 		}
+		id := p.bs.newBatch().id
+		write, err := prepare(id)
+		if err != nil {
+			return err
+		}
+		releases, err := s.releases(own, write.Finals, parent)
+		if err != nil {
+			return err
+		}
 		return database.CommitLimited(own, s.db, func(tx engine.Execer) error {
-			c := &newCall{store: s, tx: tx, id: p.bs.newBatch().id}
-			if err := c.create(own, name, parent); err != nil {
+			if err := s.dropFailed(own, tx, write.Finals); err != nil {
+				return err
+			}
+			c := &newCall{store: s, tx: tx, id: id}
+			if err := c.create(own, name, parent, releases); err != nil {
 				return err
 			}
 			if err := fill(noting, c); err != nil {
 				return err
 			}
-			return keep(own, tx, c.id)
+			return write.Store(own, tx)
 		})
 	})
 	if err == nil {

@@ -19,34 +19,29 @@ import (
 // They become dropped jobs, which no release redrives or resumes. Their errors and histories stay.
 
 // Finish implements [workflow.Job].
-func (p *parent) Finish(ctx context.Context, calls []workflow.Final, keep workflow.StoreFunc) error {
+func (p *parent) Finish(ctx context.Context, prepare workflow.PrepareFunc) error {
 	ctx = p.Values.Replace(ctx)
-	var failed []workflow.Child
-	var released []string
-	for _, call := range calls {
-		failed = append(failed, call.Failed...)
-		if call.Release {
-			released = append(released, call.Batch)
-		}
+	write, err := prepare("")
+	if err != nil {
+		return err
 	}
 	return p.bs.run(ctx, p.bs.db.DB, "finishing the calls of child jobs", func(s *store) error {
 		parent, err := s.checkParent(ctx, p.ID)
 		if err != nil {
 			return err
 		}
-		canRelease, err := s.canRelease(ctx)
+		releases, err := s.releases(ctx, write.Finals, parent)
 		if err != nil {
 			return err
 		}
 		return database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
-			err := s.dropFailed(ctx, tx, failed)
-			if err == nil && canRelease {
-				err = s.send(ctx, tx, s.releases(released, parent)...)
-			}
-			if err != nil {
+			if err := s.dropFailed(ctx, tx, write.Finals); err != nil {
 				return err
 			}
-			return keep(ctx, tx, "")
+			if err := s.send(ctx, tx, releases...); err != nil {
+				return err
+			}
+			return write.Store(ctx, tx)
 		})
 	})
 }
@@ -73,8 +68,12 @@ func (s *store) lockChildren(ctx context.Context, tx engine.Execer, from string,
 	return all, err
 }
 
-// dropFailed drops children, unless one of them is no longer as its parent has seen it.
-func (s *store) dropFailed(ctx context.Context, tx engine.Execer, failed []workflow.Child) error {
+// dropFailed drops the failed children of calls, unless one of them is no longer as its parent has seen it.
+func (s *store) dropFailed(ctx context.Context, tx engine.Execer, calls []workflow.Final) error {
+	var failed []workflow.Child
+	for _, call := range calls {
+		failed = append(failed, call.Failed...)
+	}
 	from := fmt.Sprintf("%s WHERE %s", schema.TableByID(s.layout), s.layout.Among("t"))
 	if !s.db.OneWriter {
 		from += " FOR UPDATE"
@@ -150,15 +149,24 @@ func (s *store) dropTrees(ctx context.Context, tx engine.Execer, children []lock
 	return nil
 }
 
-// releases returns the statements that mark the links of batches as released, unless those batches are gone. They
+// releases returns the statements that mark the links of calls as released, unless their batches are gone. They
 // replace the rows, because the workers of parents have no UPDATE privilege on that table.
-func (s *store) releases(batches []string, parent int64) (all []statement) {
-	insert := fmt.Sprintf("INSERT INTO %s (batch_id, job_id, %s) SELECT id, :job, 1 FROM %s WHERE id = :id", s.children, schema.ReleasedColumn, s.batches)
-	for _, batch := range batches {
-		args := schema.Args{"id": batch, "job": parent}
-		all = append(all, statement{text: "DELETE FROM " + s.children + " WHERE batch_id = :id", args: args}, statement{text: insert, args: args})
+func (s *store) releases(ctx context.Context, calls []workflow.Final, parent int64) (all []statement, err error) {
+	if len(calls) == 0 {
+		return nil, nil
 	}
-	return all
+	if can, err := s.canRelease(ctx); !can {
+		return nil, err
+	}
+	remove := "DELETE FROM " + s.children + " WHERE batch_id = :id"
+	insert := fmt.Sprintf("INSERT INTO %s (batch_id, job_id, %s) SELECT id, :job, 1 FROM %s WHERE id = :id", s.children, schema.ReleasedColumn, s.batches)
+	for _, call := range calls {
+		if call.Release {
+			args := schema.Args{"id": call.Batch, "job": parent}
+			all = append(all, statement{text: remove, args: args}, statement{text: insert, args: args})
+		}
+	}
+	return all, nil
 }
 
 // releaseRecheck is how often a process looks for the column of released children while that is missing.

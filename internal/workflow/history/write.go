@@ -27,20 +27,36 @@ func Storing(e steplog.Entry) Change { return Change{Put: []steplog.Entry{e}} }
 // IsEmpty reports whether c is the zero Change.
 func (c Change) IsEmpty() bool { return len(c.Put) == 0 && len(c.Final) == 0 }
 
+// HasFailures reports whether c makes a call final that has a failed child.
+func (c Change) HasFailures() bool {
+	return slices.ContainsFunc(c.Final, func(e *Ended) bool { return len(e.Failed) > 0 })
+}
+
 // Revision is a version of the stored steps that may not be stored yet. It is valid until the history adopts one.
 type Revision struct {
 	steplog.Write
-	// Finals must be passed to [workflow.Job].Finish, in the transaction of the write.
+	// Finals must be applied in the transaction of the write; see [workflow.Write].
 	Finals []workflow.Final
 
 	layout
 	edits    map[string]*steplog.Entry // by name; nil removes the entry
 	swept    []string                  // the names whose iteration has finished
+	unswept  bool                      // finished iterations are left to a later write
 	progress bool
 }
 
 // Prepare returns the revision that a change leads to.
 func (h *History) Prepare(change Change, now time.Time) (*Revision, error) {
+	return h.prepare(change, now, true)
+}
+
+// PrepareAlone is like Prepare for a write that cannot apply Finals, and a change without Final. If a finished
+// iteration has children to release, the iterations are left to a later write.
+func (h *History) PrepareAlone(change Change, now time.Time) (*Revision, error) {
+	return h.prepare(change, now, false)
+}
+
+func (h *History) prepare(change Change, now time.Time, mayRelease bool) (*Revision, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.unwritable {
@@ -75,7 +91,7 @@ func (h *History) Prepare(change Change, now time.Time) (*Revision, error) {
 	if finishesIteration || !h.names.swept {
 		candidates = slices.AppendSeq(candidates, maps.Keys(h.names.inLoops))
 	}
-	h.sweep(r, slices.Compact(slices.Sorted(slices.Values(candidates))))
+	h.sweep(r, slices.Compact(slices.Sorted(slices.Values(candidates))), mayRelease)
 	if err := h.stored.place(r, now); err != nil {
 		return nil, settle.Permanent(err)
 	}
@@ -83,7 +99,7 @@ func (h *History) Prepare(change Change, now time.Time) (*Revision, error) {
 }
 
 // sweep drops those of the named entries that belong to a finished iteration.
-func (h *History) sweep(r *Revision, names []string) {
+func (h *History) sweep(r *Revision, names []string, mayRelease bool) {
 	find := func(name string) steplog.Entry {
 		if e := r.edits[name]; e != nil {
 			return *e
@@ -91,9 +107,16 @@ func (h *History) sweep(r *Revision, names []string) {
 		return h.stored.entries[name]
 	}
 	r.swept = slices.DeleteFunc(names, func(name string) bool { return !h.isOver(find(name).Scope, find) })
+	holdsChildren := func(name string) bool {
+		e := find(name)
+		return e.Batch != "" && (e.Outcome == nil || !e.Outcome.HasArgs)
+	}
+	if r.unswept = !mayRelease && slices.ContainsFunc(r.swept, holdsChildren); r.unswept {
+		r.swept = nil
+	}
 	for _, name := range r.swept {
 		e := find(name)
-		if e.Batch != "" && (e.Outcome == nil || !e.Outcome.HasArgs) {
+		if holdsChildren(name) {
 			r.release(e.Batch, h.ended[name])
 		}
 		switch {
@@ -146,7 +169,7 @@ func (h *History) Adopt(r *Revision) {
 		}
 	}
 	h.stored.layout = r.layout
-	h.names.swept = true
+	h.names.swept = !r.unswept
 	h.progressed = h.progressed || r.progress && !h.closed
 }
 
