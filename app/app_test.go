@@ -121,9 +121,10 @@ func TestBatches_AreCheckedRarelyUntilUsed(t *testing.T) {
 			time.Sleep(time.Minute)
 			return counter.Calls.Load() - before
 		}
-		assert.Less(t, callsInAMinute(), int64(40))
+		unused := callsInAMinute()
+		assert.Less(t, unused, int64(40))
 		a.Batches(a.EnqueueOnly("emails"))
-		assert.Greater(t, callsInAMinute(), int64(100))
+		assert.Greater(t, callsInAMinute(), unused+20)
 	})
 }
 

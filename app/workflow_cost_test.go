@@ -10,10 +10,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -213,4 +215,62 @@ func TestWaits_CostFewCommitsAndNoTimer(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestBatchService_SendsLittleWhileNothingChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, meter := meteredFlows(t, 500*time.Millisecond)
+		perMinute := func() int {
+			time.Sleep(70 * time.Second)
+			meter.take()
+			time.Sleep(time.Minute)
+			return meter.take().roundTrips
+		}
+		assert.LessOrEqual(t, perMinute(), 16, "without a waiting parent")
+		parent := f.enqueue("parent", calls([]string{"child"}, job.Delay(30*24*time.Hour)))
+		assert.LessOrEqual(t, perMinute(), 112, "with one")
+
+		// Plain SQL sends no notice, like a cancel in another process.
+		child := f.children(parent, "all")[0]
+		_, err := f.db.DB.Exec(t.Context(), "UPDATE jobs_batches SET state = 'cancelling'")
+		require.NoError(t, err)
+		time.Sleep(1100 * time.Millisecond)
+		assert.Equal(t, sqlq.FinalCancelled, f.get(child).Final)
+	})
+}
+
+func TestBatchService_RestoresItsIntervalWhenAMemberEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := meteredFlows(t, 500*time.Millisecond)
+		time.Sleep(70 * time.Second)
+		for range 2 { // a slow round could happen to finish one of them in time
+			b, err := f.batches.Create(t.Context())
+			require.NoError(t, err)
+			_, err = flow.Enqueue(t.Context(), b, "member")
+			require.NoError(t, err)
+			time.Sleep(100 * time.Millisecond)
+			_, err = f.db.DB.Exec(t.Context(), "UPDATE jobs_batches SET state = 'closed' WHERE state = 'open'")
+			require.NoError(t, err)
+			time.Sleep(600 * time.Millisecond)
+			status, err := b.Status(t.Context())
+			require.NoError(t, err)
+			assert.Equal(t, batch.Succeeded, status.State)
+		}
+	})
+}
+
+func TestCall_RechecksAnOldWaitRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := meteredFlows(t, time.Hour)
+		parent := f.enqueue("parent", calls([]string{"child"}, job.Delay(30*24*time.Hour)))
+		time.Sleep(time.Second)
+		started := f.entry(parent, "all").At
+		weekAgo := started.Add(-7 * 24 * time.Hour)
+		_, err := f.db.DB.Exec(t.Context(), "UPDATE jobs SET steps = replace(steps, ?, ?), retry_after = created_at WHERE id = ?",
+			started.Format(time.RFC3339Nano), weekAgo.Format(time.RFC3339Nano), parent)
+		require.NoError(t, err)
+		time.Sleep(time.Minute)
+		require.Equal(t, 2, f.runsOf("parent"))
+		assert.InDelta(t, 7*24, time.Until(f.get(parent).Due).Hours(), 1)
+	})
 }

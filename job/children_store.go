@@ -17,7 +17,8 @@ import (
 // This file starts, reads and revives the children of a call. They are the members of a batch, and the transaction
 // that finishes the batch wakes the parent.
 
-// childrenRecheck is how long a parent waits at most, in case its batch is finished by a process that cannot wake it.
+// childrenRecheck is when a parent first runs without being woken, in case its batch is finished by a process that
+// cannot wake it. Each further such run doubles the age of the call, so a long wait costs few runs.
 const childrenRecheck = time.Hour
 
 // ancestorRecheck is how long a job below a cancelled one waits before it tries its call again.
@@ -57,7 +58,7 @@ func (c *stepCall) commitBatch(ctx context.Context, entry steplog.Entry, transac
 }
 
 func (c *stepCall) waitForChildren(entry steplog.Entry) error {
-	return c.waitUntil("waits for its child jobs", time.Now().Add(childrenRecheck), entry.Name)
+	return c.waitUntil("waits for its child jobs", time.Now().Add(max(childrenRecheck, time.Since(entry.At))), entry.Name)
 }
 
 // outcomeOf returns how the children of the stored call have ended, or the error of a wait.

@@ -69,7 +69,8 @@ type Options struct {
 	// Keep is how long the service keeps a finished batch. The default is 7 days.
 	Keep time.Duration
 	// Every is the interval at which the service checks a page of closed batches. The default is 500 ms. A batch
-	// does not wait for that if its last member ends in a process that runs the service.
+	// does not wait for that if its last member ends in a process that runs the service. While the checks find
+	// nothing to do, the interval grows up to tenfold, but not beyond 5 s.
 	Every time.Duration
 	// Control has the pauses, limits and workers that explain a [Stall]. It is only read. The default is the
 	// control table with the default name, in the schema of the job table. The app sets its own.
@@ -92,6 +93,7 @@ type Batches struct {
 	polled, examined *surveys // by the poll that finishes batches, and by all other checks
 
 	sweep   sweep
+	quiet   quiet
 	cancels chan struct{} // makes the service look for cancelling batches now
 	child   childState
 

@@ -192,6 +192,7 @@ func (p *parent) commit(ctx context.Context, name string, prepare workflow.Prepa
 		})
 	})
 	if err == nil {
+		p.bs.quiet.noteBatch()
 		wakeConsumers()
 	}
 	return err

@@ -172,6 +172,7 @@ func (bs *Batches) serveNotices(ctx context.Context, queue *noticeQueue) {
 		var ids []string
 		for id, n := range notices {
 			if n.Cancelling {
+				bs.quiet.end()
 				signal(bs.cancels)
 			}
 			if id != "" {
@@ -183,6 +184,9 @@ func (bs *Batches) serveNotices(ctx context.Context, queue *noticeQueue) {
 		for id, n := range notices {
 			result, wasTried := tried[id]
 			queue.record(id, result)
+			if !result.done {
+				bs.quiet.end()
+			}
 			switch {
 			case result.done:
 			case wasTried:

@@ -87,8 +87,8 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 			return err
 		})
 	}
-	loops.Go(func() { maintain(0, nil, finishAll) })
-	loops.Go(func() { maintain(1, bs.cancels, cancelAll) })
+	loops.Go(func() { maintain(0, nil, sweepUnlessQuiet) })
+	loops.Go(func() { maintain(1, bs.cancels, cancelUnlessQuiet) })
 	loops.Go(func() { maintain(2, nil, purged.purgeOld) })
 	chore.Chore{Every: stallEvery, Source: bs.Name(), Problem: "Stalled batches cannot be detected."}.Run(ctx, bs.reportStalls)
 	loops.Wait()

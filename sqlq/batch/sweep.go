@@ -91,6 +91,7 @@ func (s *store) nextPage(ctx context.Context) (ids, closed []string, isPartial b
 	}
 	closed = slices.Concat(parts[ofPage], parts[ofNewest])
 	ids = slices.Concat(closed, parts[ofCancelling], s.sweep.advance(next))
+	s.quiet.notePage(len(ids) > 0, next == "")
 	slices.Sort(ids)
 	return slices.Compact(ids), closed, before != "" || next != "", nil
 }
@@ -107,6 +108,9 @@ func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
 		orphans, err = s.findOrphans(poll, closed)
 	}
 	end()
+	if err != nil || len(all) > 0 || len(orphans) > 0 {
+		s.quiet.end()
+	}
 	took := time.Since(began)
 	pause = max(s.options.Every, min(pollRest*took, maxRest))
 	if isPartial {
