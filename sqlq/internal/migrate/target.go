@@ -42,6 +42,8 @@ type Target struct {
 	Added   []AddedColumn
 	// Create creates a table whose columns have no roles.
 	Create string
+	// Large names a column of Create that often has large values, or is empty.
+	Large string
 	// Beside names a table whose schema this table shares, if it names no schema.
 	Beside string
 	// Records is the table that this table takes the type of its ids from, or nil.
@@ -90,12 +92,20 @@ func (g *Target) foreign(evidence string) error {
 		schema.OtherNameFix+"; if it is the right table, correct its column names")
 }
 
+// Compression returns the statements that prepare a column of a new table for large values. column may be empty.
+func Compression(d schema.Dialect, t *schema.Table, column string) []string {
+	if c, ok := d.(schema.Compressor); ok && column != "" {
+		return []string{c.CompressQuickly(t, column)}
+	}
+	return nil
+}
+
 // creation returns the statements that create t, which is the target's table in its final schema.
 func (g *Target) creation(ctx context.Context, d schema.Dialect, ex driver.Execer, t schema.Table) ([]string, error) {
 	if g.Create != "" {
 		written := schema.QuotedName(d, g.Table.Schema, t.Name)
 		create := strings.Replace(g.Create, written, schema.QuotedName(d, t.Schema, t.Name), 1)
-		return append([]string{create}, alterColumns(d, &t, g.Added).Up...), nil
+		return slices.Concat([]string{create}, Compression(d, &t, g.Large), alterColumns(d, &t, g.Added).Up), nil
 	}
 	if g.Columns != nil {
 		return schema.Inspector{Dialect: d}.CreateStatements(ctx, ex, &t)

@@ -228,6 +228,13 @@ type RecordTuner interface {
 	TuneForRecord(t *Table) (up, down string)
 }
 
+// Compressor is for a database whose default compression of large values is slow. Without it, every column
+// keeps the defaults.
+type Compressor interface {
+	// CompressQuickly returns a statement that gives a column a faster method, if the server has one.
+	CompressQuickly(t *Table, column string) string
+}
+
 // IndexNamer is for a database whose index names are unique in a schema, not in a table. A renamed
 // table keeps its indexes, and with them the names that a new table would use. CREATE INDEX IF NOT
 // EXISTS would then do nothing. Without it, indexes always get their usual names.

@@ -31,7 +31,7 @@ type Table struct{ side table.Table }
 func Of(db *database.Database, home, jobs string) *Table {
 	return &Table{table.Table{
 		DB: db, Schema: home, Name: jobs + "_steps", Beside: jobs, Source: db.Dialect.Name(), Kind: "step",
-		Columns: []string{"job_id", "rows_id", "step_key", "step_position", "entry"},
+		Columns: []string{"job_id", "rows_id", "step_key", "step_position", "entry"}, Large: "entry",
 	}}
 }
 

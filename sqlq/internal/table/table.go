@@ -31,6 +31,7 @@ type Table struct {
 
 	Kind       string   // the table's purpose, as in "not a control table"
 	Columns    []string // the columns that identify the table; Check, Create and Migrations require them
+	Large      string   // if set, Migrations prepares this column for large values
 	Beside     string   // if set, Migrate creates the table in the schema of the table with this name
 	ErrMissing error    // if set, the error for a missing table wraps it
 }
@@ -128,13 +129,15 @@ func ExecAll(ctx context.Context, ex driver.Execer, statements []string) error {
 // Migrations returns the only migration of a table that one statement creates.
 func (t *Table) Migrations(create string) sqlq.Migrations {
 	named := schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}}
-	script := migrate.Creation(t.DB.Dialect, &named, t.Columns, []string{create})
+	statements := append([]string{create}, migrate.Compression(t.DB.Dialect, &named, t.Large)...)
+	script := migrate.Creation(t.DB.Dialect, &named, t.Columns, statements)
 	all := sqlq.Migrations{{Version: 1, Name: t.Name, Up: script.Up, Down: script.Down}}
 	schemastep.SetTarget(all, &migrate.Target{
 		Dialect: t.DB.Dialect.Name(),
 		Table:   named,
 		Columns: t.Columns,
 		Create:  create,
+		Large:   t.Large,
 		Beside:  t.Beside,
 	})
 	return all
