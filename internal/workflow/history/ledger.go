@@ -17,6 +17,9 @@ import (
 
 const (
 	columnSize = 4 << 10
+	// columnSizeWithRows replaces columnSize once a job has rows. PostgreSQL compresses a row of more than 2 kB, or
+	// moves its values out of line, with every write.
+	columnSizeWithRows = 1400
 	// MaxValue is the most bytes of one result or cursor, as JSON in UTF-8.
 	MaxValue   = 1 << 20
 	maxEntries = 200_000
@@ -155,7 +158,11 @@ func (l *ledger) place(r *Revision, now time.Time) error {
 		}
 		r.header.HasChildren = r.header.HasChildren || e.Batch != ""
 	}
-	canMove := l.noRows == nil && movable > columnSize
+	limit := columnSize
+	if l.rows.Count > 0 {
+		limit = columnSizeWithRows
+	}
+	canMove := l.noRows == nil && movable > limit
 	if !canMove || max(r.header.Format, l.readable) < 2 {
 		err := r.setColumn(column)
 		switch {

@@ -117,6 +117,18 @@ func TestLedger_WritesInProportionToTheSteps(t *testing.T) {
 	assert.Less(t, written(100, 20_000), 15*written(100, 2000))
 }
 
+func TestLedger_KeepsTheColumnOfALongJobInline(t *testing.T) {
+	db := newTable(t, steplog.Newest, nil)
+	h := db.open()
+	for i := range 100 {
+		require.NoError(t, db.store(h, stepOf(i, strings.Repeat("x", 300))))
+		if len(db.rows) > 0 {
+			require.Less(t, len(db.column), 1700, "PostgreSQL compresses a row of 2 kB")
+		}
+	}
+	assert.Greater(t, len(db.rows), 95)
+}
+
 func TestLedger_KeepsFormatOneForAnOlderWorkerUntilTheColumnIsFull(t *testing.T) {
 	db := newTable(t, 1, nil)
 	h := db.open()
