@@ -131,14 +131,14 @@ type lostReplyTx struct {
 	hasRows bool
 }
 
-func (tx *lostReplyTx) Exec(ctx context.Context, text string, args ...any) (int64, error) {
-	tx.hasRows = tx.hasRows || strings.Contains(text, "jobs_steps")
-	return tx.Tx.Exec(ctx, text, args...)
+func (tx *lostReplyTx) Batch(ctx context.Context, steps []engine.Step) error {
+	tx.hasRows = tx.hasRows || insertedSteps(steps) > 0
+	return tx.Tx.Batch(ctx, steps)
 }
 
 func (tx *lostReplyTx) Commit(ctx context.Context, last, after []engine.Step) error {
 	err := tx.Tx.Commit(ctx, last, after)
-	if err == nil && tx.hasRows && tx.commits.Add(1)%2 == 1 {
+	if err == nil && (tx.hasRows || insertedSteps(last) > 0) && tx.commits.Add(1)%2 == 1 {
 		return io.ErrUnexpectedEOF
 	}
 	return err

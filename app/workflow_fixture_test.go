@@ -38,6 +38,7 @@ type flows struct {
 	t           *testing.T
 	db          *engine.Database
 	main, other *engine.Queue
+	addQueue    func(name string, workers int) *engine.Queue
 	batches     *batch.Batches
 	deleteJobs  func(context.Context, sqlq.JobFilter) (sqlq.JobResult, error)
 	migrate     func(context.Context, ...sqlq.Migrations) error
@@ -81,7 +82,10 @@ func newFlows[Q app.Queue](t *testing.T, db app.DB[Q], c app.Config) *flows {
 	a.Runtime.DrainTimeout = time.Millisecond
 	main := a.Queue("main", 4)
 	f.main = engine.NewQueue(f.db, main.Table())
-	f.other = engine.NewQueue(f.db, a.Queue("other", 4).Table())
+	f.addQueue = func(name string, workers int) *engine.Queue {
+		return engine.NewQueue(f.db, a.Queue(name, workers).Table())
+	}
+	f.other = f.addQueue("other", 4)
 	f.Base, f.batches, f.deleteJobs = a.Base, a.Batches(main), a.DeleteJobs
 	f.migrate, f.control = a.Migrate, a.Control
 	a.Router.Use(flow, approval)

@@ -215,6 +215,10 @@ type chunk struct {
 // for a transaction that lost a conflict with another node.
 func (c *conn) sendChunks(ctx context.Context, head []string, steps []driver.Step) error {
 	galera := c.driverConn != nil && c.driverConn.galera
+	limit := maxText
+	if c.maxPacket > 0 {
+		limit = int(min(maxText, c.maxPacket/2))
+	}
 	now := chunk{texts: head}
 	for i := range steps {
 		s := &steps[i]
@@ -228,7 +232,7 @@ func (c *conn) sendChunks(ctx context.Context, head []string, steps []driver.Ste
 		}
 		wants := s.Rows != nil || s.Touched != nil || s.InsertID != nil
 		atCommit := galera && (s.SQL == commit || i > 0 && steps[i-1].SQL == commit)
-		if atCommit || len(now.texts) > 0 && now.size+size > maxText || wants && len(now.steps) > 0 && now.reads != (s.Rows != nil) {
+		if atCommit || len(now.texts) > 0 && now.size+size > limit || wants && len(now.steps) > 0 && now.reads != (s.Rows != nil) {
 			if err := c.sendChunk(ctx, &now); err != nil {
 				return err
 			}

@@ -103,13 +103,14 @@ func (d dialect) LockFree(l *schema.Layout, _ bool) string {
 }
 
 // WriteSteps implements schema.StepsWriter. An UPDATE cannot skip locked rows, so it joins those that a
-// subquery has locked. LIMIT makes the server materialize that subquery.
+// subquery has locked. LIMIT makes the server materialize that subquery. The final query also finds a row
+// to which another transaction has applied the same write, so it locks the rows that it reports.
 func (dialect) WriteSteps(l *schema.Layout, w schema.StepsWrite) string {
 	rows := fencedRows(l, slices.Concat([]string{"id", "attempt", "token"}, w.Lists))
 	id := "t." + l.Q(schema.RoleID)
 	unlocked := fmt.Sprintf("SELECT s.*, %s AS settle_row FROM %s WHERE %s LIMIT 1000000%s SKIP LOCKED", id, rows, w.Condition, lockT)
 	update := fmt.Sprintf("UPDATE (%s) AS s STRAIGHT_JOIN %s ON %s = s.settle_row SET %s", unlocked, byID(l), id, w.Set)
-	return fmt.Sprintf("%s;\nSELECT s.settle_n - 1 FROM %s WHERE %s", update, rows, w.Applied)
+	return fmt.Sprintf("%s;\nSELECT s.settle_n - 1 FROM %s WHERE %s%s SKIP LOCKED", update, rows, w.Applied, lockT)
 }
 
 // copyToDead returns the statement that copies rows to the dead-letter table.

@@ -51,6 +51,18 @@ type Write struct {
 // Head returns the [Head] of the new column.
 func (w *Write) Head() string { return Head(w.Column) }
 
+// Size returns the bytes of the texts that w sends.
+func (w *Write) Size() int {
+	size := len(w.OldHead) + len(w.Column)
+	for _, key := range w.Delete {
+		size += len(key)
+	}
+	for _, row := range w.Insert {
+		size += len(row.Key) + len(row.Entry)
+	}
+	return size
+}
+
 // Limiter is implemented by a [Store] that knows how slow its database is.
 type Limiter interface {
 	// Limit is like [context.WithTimeout], but allows a slow database more time.

@@ -27,6 +27,12 @@ func (s *Tally) add(sql string, args []any) {
 	}
 }
 
+func (s *Tally) addSteps(steps []engine.Step) {
+	for _, step := range steps {
+		s.add(step.SQL, step.Args)
+	}
+}
+
 // CountStatements counts the statements of db from now on. It must not run concurrently with other uses of db.
 func CountStatements(db *engine.Database) *Tally {
 	s := &Tally{}
@@ -61,9 +67,7 @@ func (x tallied) Query(ctx context.Context, sql string, args ...any) (engine.Row
 }
 
 func (x tallied) Batch(ctx context.Context, steps []engine.Step) error {
-	for _, step := range steps {
-		x.s.add(step.SQL, step.Args)
-	}
+	x.s.addSteps(steps)
 	return x.ex.Batch(ctx, steps)
 }
 
@@ -87,6 +91,7 @@ type talliedConn struct {
 }
 
 func (c talliedConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+	c.s.addSteps(first)
 	tx, err := c.Conn.Begin(ctx, first...)
 	if err != nil {
 		return nil, err
@@ -98,6 +103,12 @@ func (c talliedConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx
 type talliedTx struct {
 	tallied
 	promotedTx
+}
+
+func (tx talliedTx) Commit(ctx context.Context, last, after []engine.Step) error {
+	tx.s.addSteps(last)
+	tx.s.addSteps(after)
+	return tx.promotedTx.Commit(ctx, last, after)
 }
 
 type promotedTx struct{ engine.Tx }

@@ -51,7 +51,7 @@ type core struct {
 	quarantine    *quarantine      // of this queue in this process
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
-	stepCommits   database.GroupCommit[struct{}, *stepWrite]
+	stepCommits   database.GroupCommit[bool, *stepWrite]
 	stepRowsCheck stepRowsCheck
 	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
 

@@ -139,7 +139,11 @@ func (st *stepStore) keepIfCancelled(ctx context.Context, w *steplog.Write) (kep
 	s := st.r.sess
 	vs := s.valuesOf(st.r)
 	vs.Steps = schema.ValuesOfSteps(w)
-	return st.apply(ctx, nil, s.stmts.Steps.WriteCancelled, &vs, w)
+	changes, err := st.rowChangesOf(w)
+	if err != nil {
+		return false, err
+	}
+	return st.apply(ctx, nil, s.stmts.Steps.WriteCancelled, &vs, changes)
 }
 
 // awaitedChildren is how many children of a call are settled without delay. The others belong to a large call, which

@@ -90,8 +90,6 @@ func (s *core) stepRowsFailed(err error) error {
 	return fmt.Errorf("in the table of steps: %w", err)
 }
 
-func changesRows(w *steplog.Write) bool { return len(w.Delete)+len(w.Insert) > 0 || w.Taken != "" }
-
 // takeSignal returns the statement that deletes the row of a signal which a job has read.
 func (s *core) takeSignal(row string) (take driver.Step, err error) {
 	l := s.layout
@@ -105,36 +103,68 @@ func (s *core) takeSignal(row string) (take driver.Step, err error) {
 	return take, err
 }
 
-// apply runs an update of the column in tx, or in a durable transaction if tx is nil. It changes the rows of w only if
+// apply runs an update of the column in tx, or in a durable transaction if tx is nil. It runs the changes only if
 // the update has found its job, which is then locked. A repetition after a lost reply therefore changes nothing.
-func (st *stepStore) apply(ctx context.Context, tx driver.Execer, update *schema.Statement, vs *schema.Values, w *steplog.Write) (written bool, err error) {
+func (st *stepStore) apply(ctx context.Context, tx driver.Execer, update *schema.Statement, vs *schema.Values, changes rowChanges) (written bool, err error) {
 	s := st.r.sess
 	column := writeStepsOne(update, vs, &written)
-	if !changesRows(w) {
+	if len(changes.steps) == 0 {
 		err = st.run(ctx, tx, column)
 		return written && err == nil, err
-	}
-	changes, err := s.stepRows().Changes(schema.IDText(st.r.id), w)
-	if err != nil {
-		return false, err
-	}
-	if w.Taken != "" {
-		take, err := s.takeSignal(w.Taken)
-		if err != nil {
-			return false, err
-		}
-		changes = append(changes, take)
 	}
 	both := func(tx driver.Execer) error {
 		if err := st.run(ctx, tx, column); err != nil || !written {
 			return err
 		}
-		return s.stepRowsFailed(st.run(ctx, tx, changes...))
+		return s.stepRowsFailed(st.run(ctx, tx, changes.steps...))
 	}
-	if tx != nil {
+	switch {
+	case tx != nil:
 		err = both(tx)
-	} else {
+	case changes.large: // its statements together might exceed MySQL's packet limit
 		err = database.CommitLimited(ctx, s.queue.DB, both)
+	default:
+		err = s.commitWithRows(ctx, func() []driver.Step { return []driver.Step{column} }, func() []driver.Step {
+			if !written {
+				return nil
+			}
+			return changes.steps
+		})
 	}
 	return written && err == nil, err
+}
+
+// rowChanges has the statements that follow the update of the column.
+type rowChanges struct {
+	steps []driver.Step
+	large bool // the write is too large to share a transaction
+}
+
+func (st *stepStore) rowChangesOf(w *steplog.Write) (changes rowChanges, err error) {
+	s := st.r.sess
+	changes.large = w.Size() > database.MaxSharedCall
+	changes.steps, err = s.stepRows().Changes(schema.IDText(st.r.id), w)
+	if err != nil || w.Taken == "" {
+		return changes, err
+	}
+	take, err := s.takeSignal(w.Taken)
+	changes.steps = append(changes.steps, take)
+	return changes, err
+}
+
+// commitWithRows runs a durable transaction that updates columns, and then changes the rows of the jobs that it
+// has found.
+func (s *core) commitWithRows(ctx context.Context, columns, rows func() []driver.Step) error {
+	inRows := false
+	err := database.CommitTwoBatches(ctx, s.queue.DB, func() []driver.Step {
+		inRows = false
+		return columns()
+	}, func() []driver.Step {
+		inRows = true
+		return rows()
+	})
+	if inRows {
+		return s.stepRowsFailed(err)
+	}
+	return err
 }

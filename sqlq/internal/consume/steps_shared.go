@@ -19,6 +19,7 @@ import (
 // stepWrite is one row's part of a shared transaction.
 type stepWrite struct {
 	values  schema.Values // the fence and the column
+	rows    []driver.Step // run only if the column is written
 	written bool
 }
 
@@ -27,25 +28,31 @@ type stepWrite struct {
 func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Values, w *steplog.Write) (written bool, err error) {
 	s := st.r.sess
 	vs.Steps = schema.ValuesOfSteps(w)
+	changes, err := st.rowChangesOf(w)
+	if err != nil {
+		return false, err
+	}
 	alone := func() (err error) {
-		written, err = st.apply(ctx, tx, s.stmts.Steps.Write, vs, w)
+		written, err = st.apply(ctx, tx, s.stmts.Steps.Write, vs, changes)
 		return err
 	}
-	if tx != nil || st.failed || changesRows(w) || len(w.Column) > database.MaxSharedCall || !s.sharesSteps() {
+	// Another session may have locked the row of a signal, and a group must not wait for that.
+	if tx != nil || st.failed || w.Taken != "" || changes.large || !s.sharesSteps() {
 		err = alone()
 		return written, err
 	}
+	hasRows := len(changes.steps) > 0 // such writes form their own groups, because they need a second round trip
 	var mine *stepWrite
-	shared, err := database.CommitInGroup(ctx, &s.stepCommits, struct{}{}, database.GroupCall[*stepWrite]{
+	shared, err := database.CommitInGroup(ctx, &s.stepCommits, hasRows, database.GroupCall[*stepWrite]{
 		Parallel: min(concurrentCalls, database.ParallelCommits(s.queue.DB)),
-		Size:     len(w.Column) + steplog.HeadLength,
+		Size:     w.Size(),
 		MaxSize:  database.MaxSharedSize,
 		Alone:    alone,
 		Commit: func(ctx context.Context, parts func() []*stepWrite) error {
-			return s.tasks.do(func(context.Context) error { return s.commitSteps(ctx, parts) })
+			return s.tasks.do(func(context.Context) error { return s.commitSteps(ctx, hasRows, parts) })
 		},
 		Join: func() *stepWrite {
-			mine = &stepWrite{values: *vs}
+			mine = &stepWrite{values: *vs, rows: changes.steps}
 			return mine
 		},
 	})
@@ -84,10 +91,9 @@ func (s *core) sharesSteps() bool {
 }
 
 // commitSteps runs a shared transaction.
-func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error {
-	db := s.queue.DB
+func (s *core) commitSteps(ctx context.Context, hasRows bool, parts func() []*stepWrite) (err error) {
 	var writes []*stepWrite
-	err := db.Batch(ctx, db.Durable, func() (statements []driver.Step) {
+	columns := func() (statements []driver.Step) {
 		writes = parts()
 		for _, w := range writes {
 			w.written = false
@@ -99,7 +105,20 @@ func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error
 			statements = append(statements, writeStepsOne(s.stmts.Steps.Write, &w.values, &w.written))
 		}
 		return statements
-	})
+	}
+	rows := func() (statements []driver.Step) {
+		for _, w := range writes {
+			if w.written {
+				statements = append(statements, w.rows...)
+			}
+		}
+		return statements
+	}
+	if db := s.queue.DB; hasRows {
+		err = s.commitWithRows(ctx, columns, rows)
+	} else {
+		err = db.Batch(ctx, db.Durable, columns)
+	}
 	return s.operation("write steps").SharedError(len(writes), err)
 }
 

@@ -54,6 +54,20 @@ func CommitLimited(ctx context.Context, db *Database, work func(driver.Execer) e
 	return db.retryPatiently(ctx, func() error { return TransactLimited(ctx, db, db.Durable, work) })
 }
 
+// CommitTwoBatches is like [CommitLimited] for a transaction whose last steps depend on the results of its first ones.
+// It needs two round trips; see [driver.InTwoBatches]. It calls both functions again for each retry.
+func CommitTwoBatches(ctx context.Context, db *Database, first, last func() []driver.Step) error {
+	if !db.OneWriter {
+		return db.retryPatiently(ctx, func() error { return driver.InTwoBatches(ctx, db.Durable, Line(db).IdleTimeout(ctx), first, last) })
+	}
+	return CommitLimited(ctx, db, func(tx driver.Execer) error {
+		if err := tx.Batch(StatementContext(ctx, db), first()); err != nil {
+			return err
+		}
+		return tx.Batch(StatementContext(ctx, db), last())
+	})
+}
+
 // retryPatiently is like [RetryTx], but also waits for a connection at the server's connection limit.
 func (db *Database) retryPatiently(ctx context.Context, attempt func() error) error {
 	return db.awaitConnection(ctx, func() error { return RetryTx(ctx, db, attempt) })

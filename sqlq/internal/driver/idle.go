@@ -48,6 +48,18 @@ func InLimitedTx(ctx context.Context, db DB, gate *Gate, idle time.Duration, wor
 	})
 }
 
+// InTwoBatches runs a limited transaction in two round trips: the steps of first with its beginning, and those of
+// last with its commit. It calls last once the steps of first have their results. Neither function may block.
+func InTwoBatches(ctx context.Context, db DB, idle time.Duration, first, last func() []Step) error {
+	return withConn(ctx, db, nil, func(conn Conn) error {
+		tx, err := BeginLimited(ctx, conn, idle, first()...)
+		if err != nil {
+			return err
+		}
+		return tx.Commit(ctx, last(), nil)
+	})
+}
+
 // pingedTx is a transaction that sends a trivial statement whenever it has been unused for a while.
 type pingedTx struct {
 	Tx
