@@ -25,7 +25,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Wait is like [Result], but waits until the job ends, in whichever process it runs. It polls the
+// Wait is like [Result], but waits until the job ends, in whichever process it runs. It returns
+// immediately when a worker with the same database handle ends the job. Otherwise it polls the
 // job's state with a backoff of up to a second, and keeps trying while the database is unavailable. If
 // ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues. The
 // error then includes the job's last error, which Wait reads at the start and shortly before the deadline
@@ -40,7 +41,12 @@ func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 	if x, ok := ctx.Value(executionKey{}).(*execution); ok && x.isOf(queue) {
 		defer symptom.NoteWait(ctx, x.delivery)()
 	}
-	w := waiter{queue: queue, id: id}
+	w := waiter{queue: queue, table: tableOf(queue), id: id}
+	if w.table != nil {
+		ended, stop := workflow.WatchEnd(workflow.JobRef{DB: w.table.Database(), Table: queue.Table().Name, ID: id})
+		defer stop()
+		w.ended = ended
+	}
 	for {
 		result, err := readResult[R](ctx, queue, id, w.get)
 		unfinished := errors.Is(err, ErrNotFinished)
@@ -103,6 +109,10 @@ type tableQueue interface {
 // tableOf returns nil for a custom queue. That may embed a table's queue and still have its own Get,
 // so its methods do not identify it.
 func tableOf(queue sqlq.Queue) tableQueue {
+	table, ok := queue.(tableQueue)
+	if !ok {
+		return nil
+	}
 	t := reflect.TypeOf(queue)
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -110,7 +120,6 @@ func tableOf(queue sqlq.Queue) tableQueue {
 	if !strings.HasPrefix(t.PkgPath(), reflect.TypeFor[sqlq.Queue]().PkgPath()+"/") {
 		return nil
 	}
-	table, _ := queue.(tableQueue)
 	return table
 }
 
@@ -124,7 +133,9 @@ const (
 // waiter is one call of Wait.
 type waiter struct {
 	queue  sqlq.Queue
+	table  tableQueue // nil for a custom queue
 	id     string
+	ended  <-chan struct{} // see [workflow.WatchEnd]
 	polls  int
 	cause  string          // the job's last error, as of the last read
 	failed *fallback.Group // the last poll if it has failed, or nil
@@ -169,51 +180,55 @@ func (w *waiter) refreshCause(ctx context.Context) {
 // pause blocks until the job may have ended, or a poll has failed. Get then finds out which. pause
 // returns false if ctx has ended.
 func (w *waiter) pause(ctx context.Context) bool {
-	table := tableOf(w.queue)
-	if table == nil {
+	if w.table == nil {
 		w.polls++
 		return ctxtime.Sleep(ctx, pollPauses.Delay(w.polls))
 	}
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > causeLead {
 		early, cancel := context.WithDeadline(ctx, deadline.Add(-causeLead))
 		defer cancel()
-		if w.poll(early, table) {
+		if w.poll(early) {
 			return true
 		}
 		w.refreshCause(ctx)
 	}
-	return w.poll(ctx, table)
+	return w.poll(ctx)
 }
 
 // poll is like pause for a table, and reads only the job's state.
-func (w *waiter) poll(ctx context.Context, table tableQueue) bool {
+func (w *waiter) poll(ctx context.Context) bool {
 	for {
 		interval := backoff.Double(firstPollInterval, maxPollInterval, w.polls)
 		w.polls++
 		at := time.Now().Truncate(interval).Add(interval)
-		if result := pollAt(ctx, table, w.id, at); !result.unfinished[w.id] {
+		if result := w.pollAt(ctx, at); !result.unfinished[w.id] {
 			w.failed = result.failed
 			return ctx.Err() == nil
 		}
 	}
 }
 
-// pollAt waits until the given time, and polls the job. The result is empty if ctx ends first.
-func pollAt(ctx context.Context, table tableQueue, id string, at time.Time) pollResult {
-	if table.Database().SessionsVary { // ctx may select a tenant
-		if !ctxtime.Sleep(ctx, time.Until(at)) {
-			return pollResult{}
+// pollAt waits until the given time, and polls the job. The result is empty if ctx ends first, or this
+// process ends the job.
+func (w *waiter) pollAt(ctx context.Context, at time.Time) pollResult {
+	if w.table.Database().SessionsVary { // ctx may select a tenant
+		select {
+		case <-time.After(time.Until(at)):
+			return readUnfinished(ctx, w.table, map[string]int{w.id: 1})
+		case <-w.ended:
+		case <-ctx.Done():
 		}
-		return readUnfinished(ctx, table, map[string]int{id: 1})
+		return pollResult{}
 	}
-	p := scheduledPolls.join(table, id, at, logs.Of(ctx))
+	p := scheduledPolls.join(w.table, w.id, at, logs.Of(ctx))
 	select {
 	case <-p.done:
 		return p.result
+	case <-w.ended:
 	case <-ctx.Done():
-		scheduledPolls.leave(p, id)
-		return pollResult{}
 	}
+	scheduledPolls.leave(p, w.id)
+	return pollResult{}
 }
 
 // pollResult is the result of one poll.

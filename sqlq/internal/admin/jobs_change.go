@@ -13,7 +13,6 @@ import (
 	"github.com/settlemq/settle/internal/util/ctxtime"
 	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -149,7 +148,7 @@ func (b *bulkChange) notify(s *database.Shared, row any) {
 	case sqlq.JobRunNow:
 		database.WakeQueue(s, b.q.key, 0)
 	case sqlq.JobCancel:
-		consume.NotifyCancelled(s, b.q.key, row)
+		b.q.notifyCancelled(s, row)
 	}
 }
 

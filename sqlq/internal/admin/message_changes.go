@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/record"
 	"github.com/settlemq/settle/internal/util/ctxtime"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -36,7 +37,10 @@ func (q *Queue) cancelNow(ctx context.Context, id string) error {
 	return q.alter(ctx, q.cancelRow(id), q.notifyCancelled)
 }
 
-func (q *Queue) notifyCancelled(s *database.Shared, row any) { consume.NotifyCancelled(s, q.key, row) }
+func (q *Queue) notifyCancelled(s *database.Shared, row any) {
+	consume.NotifyCancelled(s, q.key, row)
+	workflow.AnnounceEnd(workflow.JobRef{DB: q.db, Table: q.table.Name, ID: schema.IDText(row)})
+}
 
 // CancelIn cancels a message in the caller's transaction. It never waits for a handler.
 func (q *Queue) CancelIn(ctx context.Context, tx driver.Execer, id string) error {

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/util/fallback"
 	"github.com/settlemq/settle/internal/util/outage"
+	"github.com/settlemq/settle/internal/workflow"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -289,7 +290,7 @@ func (s *consumer) wake(jobs []job) {
 			}
 			continue
 		}
-		s.announceBatch(&jobs[i])
+		s.announceSettlement(&jobs[i])
 		switch v := jobs[i].s.Verdict; v.Action {
 		case settle.ActionAck, settle.ActionEvent:
 			if h := jobs[i].row.handler; h != nil {
@@ -319,13 +320,16 @@ func (s *consumer) wake(jobs []job) {
 	}
 }
 
-// announceBatch tells the batch service that a committed settlement has ended a member, or has released a job that
-// may be a parent.
-func (s *consumer) announceBatch(j *job) {
+// announceSettlement tells the batch service that a committed settlement has ended a member, or has released a job
+// that may be a parent. It reports the end of any job to the callers of job.Wait.
+func (s *consumer) announceSettlement(j *job) {
 	switch j.s.Verdict.Action {
 	case settle.ActionAck, settle.ActionEvent, settle.ActionDrop, settle.ActionDeadLetter:
 		if j.row.batch != "" {
 			database.AnnounceBatch(s.queue.DB, s.layout.Name, database.BatchNotice{ID: j.row.batch})
+		}
+		if workflow.WatchesEnds() {
+			workflow.AnnounceEnd(j.row.jobRef())
 		}
 	case settle.ActionRetry, settle.ActionRelease, settle.ActionSnooze:
 		if j.row.usesSteps.Load() {

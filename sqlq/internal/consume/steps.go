@@ -150,14 +150,21 @@ func (st *stepStore) keepIfCancelled(ctx context.Context, w *steplog.Write) (kep
 // gains more from shared transactions.
 const awaitedChildren = 16
 
-// IsAwaited implements [record.Awaited]. Nothing can end a job's wait before its snooze has committed, and a parent
-// waits for the settlements of its children.
+// IsAwaited implements [record.Awaited]. Nothing can end a job's wait before its snooze has committed, a parent
+// waits for the settlements of its children, and a caller of job.Wait for that of its job.
 func (r *row) IsAwaited(snoozes bool) bool {
+	if workflow.WatchesEnds() && workflow.IsWatched(r.jobRef()) {
+		return true
+	}
 	if snoozes || r.batch == "" {
 		return snoozes && r.usesSteps.Load()
 	}
 	position, err := strconv.Atoi(r.Headers.Get(workflow.ChildHeader))
 	return err == nil && position < awaitedChildren
+}
+
+func (r *row) jobRef() workflow.JobRef {
+	return workflow.JobRef{DB: r.sess.queue.DB, Table: r.sess.queue.Table.Name, ID: schema.IDText(r.id)}
 }
 
 // Origin implements [workflow.Row].
