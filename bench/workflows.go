@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/settlemq/settle/internal/workflow"
 )
 
 // This file defines the shapes of workflows, and what their callers do.
@@ -95,7 +97,9 @@ func workflowParts() (all []part) {
 func settleFlowParts() []part {
 	var large []flowShape
 	for _, shape := range flowShapes {
-		large = append(large, flowShape{shape.resized(func(count int) int { return 10 * count }), 1})
+		f := shape.resized(func(count int) int { return 10 * count })
+		f.Children = min(f.Children, workflow.MaxChildren)
+		large = append(large, flowShape{f, 1})
 	}
 	alone := []string{settleLibrary}
 	return []part{
