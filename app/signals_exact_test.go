@@ -154,6 +154,23 @@ func TestSignal_ForADebouncedEditIsNotTakenForTheDrafts(t *testing.T) {
 	})
 }
 
+func TestSignal_DeadLettersCanBeConsumed(t *testing.T) {
+	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
+		refunded := make(chan string, 1)
+		dead := engine.NewQueue(f.db, sqlq.Jobs("jobs", signalQueue+".dead"))
+		f.Consume(dead, 1, settle.JSON(func(_ context.Context, payment string, d *settle.Delivery) settle.Outcome {
+			refunded <- payment + " for " + d.Key
+			return settle.Ack()
+		}), app.KeepCompleted(days))
+		id := f.enqueue("ends", nil)
+		f.send(id, "payment")
+		f.start()
+		f.result(id)
+		sqltest.Eventually(t, f.db, int64(1), "SELECT count(*) FROM jobs WHERE queue = '"+signalQueue+".dead' AND final_state = 'succeeded'")
+		assert.Equal(t, "payment for "+id, <-refunded)
+	})
+}
+
 func TestSignal_CountsOnlyBeforeItsDeadline(t *testing.T) {
 	eachFlows(t, app.Config{}, func(t *testing.T, f *flows) {
 		late := f.enqueue("late", awaitsApproval(days))

@@ -28,7 +28,7 @@ func (t *Type[T]) Find(ctx context.Context, queue settle.Publisher, key string) 
 			t.name, errors.ErrUnsupported))
 	}
 	if id, err = finder.FindUnique(ctx, t.UniqueKey(key), t.defaultQueue()); err != nil {
-		return "", fmt.Errorf("job %q: %w", t.name, err)
+		return "", fmt.Errorf("job %q: finding the job with the key %.100q: %w", t.name, key, err)
 	}
 	return id, nil
 }

@@ -44,7 +44,8 @@ type Case struct {
 // names, is an [ErrDuplicateStep].
 //
 // The timeout counts from the first call, and app.Forever means none. A signal counts if it was inserted before the
-// deadline, however late the job runs.
+// deadline, however late the job runs. Any other negative timeout is a deadline in the past, so time.Until gives the
+// right result for a time that has passed.
 //
 // First is a wait like [Sleep], so return its error. name is that of its step, and must differ from those of the
 // signals. First returns a permanent [errors.ErrUnsupported] unless the job is in the table of an app.
@@ -109,7 +110,7 @@ func (c *stepCall) await(ctx context.Context, job workflow.Job, timeout time.Dur
 	entry := c.Entry
 	if entry.At.IsZero() {
 		entry.At = now
-		if entry.Until = now.Add(max(timeout, 0)); timeout == forever {
+		if entry.Until = now.Add(timeout); timeout == forever {
 			entry.Until = steplog.Never
 		}
 	}

@@ -337,6 +337,7 @@ func _() {
 	var reserve, release, charge, authorize, capture func(context.Context) (string, error)
 	var s struct{ Start time.Time }
 	var Unsubscribed *job.Signal[Reason]
+	var refundPayment func(context.Context, Payment, *settle.Delivery) settle.Outcome
 }
 
 // production.md

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -59,6 +60,30 @@ func TestRunner_DeliversMessagesAndSignalsInTurn(t *testing.T) {
 	require.Equal(t, settle.ActionAck, r.RunAll().Action())
 	assert.Equal(t, 1022, jobtest.Result[int](r))
 	assert.Equal(t, []string{"said"}, r.Unread())
+}
+
+func TestFirst_BillsTheMonthsThatWereDueBeforeACancellation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const month = 30 * 24 * time.Hour
+		start := time.Now()
+		r := runnerOf(t, func(ctx context.Context) (int, error) {
+			return job.Loop(ctx, "months", 0, func(ctx context.Context, billed int) (int, bool, error) {
+				var stop *bool
+				due := start.Add(time.Duration(billed+1) * month)
+				if err := job.First(ctx, "month", time.Until(due), stopped.Into(&stop)); err != nil || stop != nil {
+					return billed, false, err
+				}
+				return billed + 1, true, nil
+			})
+		})
+		r.RunAll()
+		time.Sleep(month)
+		assert.Equal(t, month, r.RunAll().Delay(), "it waits for the second month")
+		time.Sleep(3*month + time.Hour) // no worker runs
+		r.Send(stopped, true)
+		require.Equal(t, settle.ActionAck, r.RunAll().Action())
+		assert.Equal(t, 4, jobtest.Result[int](r))
+	})
 }
 
 func TestFirst_RejectsMisuse(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/format/steplog"
@@ -54,7 +55,7 @@ func (r *Runner) isBlocked() bool {
 	}
 	waits := parse(r.last.stored()).Waiting(r.nextRun())
 	return len(waits) > 0 && !r.last.hasSnoozed() && !slices.ContainsFunc(waits, func(e steplog.Entry) bool {
-		return e.Kind == steplog.Children && r.family.hasFinished(e.Batch)
+		return e.IsAwait() && time.Until(e.Until) <= 0 || e.Kind == steplog.Children && r.family.hasFinished(e.Batch)
 	})
 }
 
