@@ -152,15 +152,15 @@ type Table struct {
 	//
 	// With the default of 0 and [settle.Options].MaxCrashes, a consumer with a backlog of short jobs claims
 	// those that it will start in the next 10 to 20 ms, and at least one per worker. It releases them if the
-	// handlers become slow. That excludes SQLite, FIFO, HandleTx and batches, and a Prefetch of Workers turns
+	// handlers become slow. That excludes SQLite, FIFO and batches, and a Prefetch of Workers turns
 	// it off. A positive value applies to every backlog, and its rows wait however long the handlers take.
 	//
 	// Waiting rows are leased: other processes cannot take them, rows of a higher priority cannot
 	// overtake them, and without MaxCrashes a crash costs each one an attempt. A graceful shutdown
 	// releases them.
 	//
-	// ClaimAhead requires [Lease] and excludes HandleTx. An explicit [settle.Options].Prefetch must leave
-	// room for it.
+	// ClaimAhead requires [Lease], and on SQLite it excludes HandleTx. A waiting row holds no connection
+	// or transaction. An explicit [settle.Options].Prefetch must leave room for it.
 	//
 	// Start with a value of Options.Workers. A row whose attempt limit is 1, or whose last run was
 	// interrupted, is claimed only for an idle worker. Without MaxCrashes, so is every later attempt, and

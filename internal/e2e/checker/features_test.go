@@ -174,7 +174,7 @@ var conflicts = [][]feature{
 	{advisoryLock, claimAhead},
 	{advisoryLock, severalProcesses, onSQLite},
 	{fifo, priorities},
-	{handleTx, claimAhead},
+	{handleTx, claimAhead, onSQLite},
 	{handleTx, batches},
 	{handleTx, inboxTx},
 	{handleTx, severalWorkers, onSQLite},

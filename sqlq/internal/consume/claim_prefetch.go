@@ -85,6 +85,9 @@ func (p *prefetcher) observe(rows []*row, asked int, took time.Duration) {
 // delivering notes the rows that Receive returns. While a later attempt runs, nothing is claimed ahead, so that
 // repeated crashes of one job do not spend the attempts of ever more rows.
 func (p *prefetcher) delivering(rows []*row) {
+	for _, r := range rows {
+		r.prefetched.Store(false)
+	}
 	if p == nil || p.s.reg.MaxCrashes > 0 {
 		return
 	}
@@ -120,6 +123,27 @@ func (p *prefetcher) hasRows() bool {
 	return len(p.rows)+p.claiming > 0
 }
 
+// isActive reports whether take may return rows.
+func (p *prefetcher) isActive() bool {
+	if p == nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.rows)+p.calls > 0 || p.mayClaim()
+}
+
+// mayClaim reports whether rows are being claimed ahead. The caller holds mu.
+func (p *prefetcher) mayClaim() bool { return p.patience > 0 && p.suspects == 0 }
+
+// takePrefetched is [prefetcher.take], and gives the rows whatever their form needs for a start.
+func (s *consumer) takePrefetched(ctx context.Context, most int) ([]*row, error) {
+	if f, ok := s.holder.(*leaseTx); ok {
+		return f.takeFrom(ctx, s.prefetcher)
+	}
+	return s.prefetcher.take(ctx, most)
+}
+
 // take returns up to most rows. If it returns none and no error, the caller must claim for itself.
 func (p *prefetcher) take(ctx context.Context, most int) ([]*row, error) {
 	if p == nil {
@@ -140,9 +164,6 @@ func (p *prefetcher) take(ctx context.Context, most int) ([]*row, error) {
 	rows := slices.Clone(p.rows[:n])
 	clear(p.rows[:n])
 	p.rows = p.rows[n:]
-	for _, r := range rows {
-		r.prefetched.Store(false)
-	}
 	return rows, nil
 }
 
@@ -163,7 +184,9 @@ func (p *prefetcher) await(ctx context.Context, ready func() bool) {
 // holds mu.
 func (p *prefetcher) refill() {
 	n := min(p.size+p.wanted-len(p.rows)-p.claiming, max(p.size, p.round), maxPrefetchRows)
-	if patience := p.patience; patience > 0 && p.suspects == 0 && 2*n >= min(p.size, maxPrefetchRows) && p.calls < max(p.s.traits.Receivers, 1) {
+	parallel := min(max(p.s.traits.Receivers, 1), concurrentCalls)
+	if p.mayClaim() && 2*n >= min(p.size, maxPrefetchRows) && p.calls < parallel {
+		patience := p.patience
 		p.start(n, func(ctx context.Context) { p.claim(ctx, n, patience) })
 	}
 }
@@ -217,6 +240,14 @@ func (p *prefetcher) releaseIfWaiting(r *row) {
 	if slices.Contains(p.rows, r) {
 		p.release()
 	}
+}
+
+// releaseWith releases all waiting rows, together with taken rows that cannot start.
+func (p *prefetcher) releaseWith(taken []*row) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rows = slices.Concat(taken, p.rows)
+	p.release()
 }
 
 // release stops claiming ahead, and returns the waiting rows to the table. The caller holds mu.

@@ -59,7 +59,7 @@ func newPrefetchSize(s *consumer) prefetchSize {
 	switch fixed := s.layout.ClaimAhead; {
 	case fixed > 0:
 		return prefetchSize{round: z.round, most: fixed, size: fixed, isFixed: true}
-	case r.MaxCrashes == 0 || r.Batch > 1 || s.layout.FIFO || s.transactional || s.queue.DB.OneWriter:
+	case r.MaxCrashes == 0 || r.Batch > 1 || s.layout.FIFO || s.queue.DB.OneWriter:
 		return prefetchSize{}
 	case !r.DefaultPrefetch:
 		z.most = min(z.most, r.Prefetch-r.Workers)

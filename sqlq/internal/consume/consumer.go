@@ -88,15 +88,24 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			}
 			continue
 		}
-		if rows, err := s.prefetcher.take(ctx, most); err != nil {
-			return 0, err
-		} else if len(rows) > 0 {
+		began := time.Now()
+		rows, err := s.takePrefetched(ctx, most)
+		if err != nil {
+			if stopError(ctx, s.stopped) != nil {
+				return 0, err
+			}
+			if err = s.receiveError(ctx, "beginning a handler's transaction", began, err); err != nil {
+				return 0, err
+			}
+			continue
+		}
+		if len(rows) > 0 {
 			if n := s.deliver(ctx, rows, buf); n > 0 {
 				return n, nil
 			}
 			continue
 		}
-		rows, began, err := s.claimNext(ctx, s.claims, most)
+		rows, began, err = s.claimNext(ctx, s.claims, most)
 		if seen == pollUnannounced && len(rows) > 0 {
 			s.shared.noteUnannounced()
 		}

@@ -30,6 +30,9 @@ func (leaseTxForm) open(_ context.Context, s *session) (holder, error) {
 // leaseTx holds rows by lease and gives each handler a connection with a transaction. The
 // transaction does not touch the row until settlement, so renewal continues. Losing the lease rolls
 // the transaction back.
+//
+// A receiver gets its connection before it claims a row or takes one from the [prefetcher]. A row that waits
+// for a connection is thus an ordinary prefetched row, and is renewed and released like any other.
 type leaseTx struct {
 	*lease
 	conns  *pinnedSet
@@ -43,6 +46,9 @@ type claimShare struct {
 }
 
 func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
+	if in.ahead {
+		return f.lease.claim(ctx, n, in)
+	}
 	pin, err := f.conns.acquire(ctx)
 	if err != nil {
 		return nil, err
@@ -51,7 +57,7 @@ func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	defer cancel()
 	rows, began, err := f.claimShared(call, n, in)
 	if err == nil && len(rows) > 0 {
-		if pin.tx, err = pin.conn.Begin(call, f.s.handlerSettings()...); err != nil {
+		if err = f.begin(call, pin); err != nil {
 			release, cancel := f.s.callContext(context.WithoutCancel(ctx))
 			defer cancel()
 			err = errors.Join(err, f.s.releaseClaimed(release, rows))
@@ -62,6 +68,41 @@ func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 		return nil, err
 	}
 	f.conns.assign(pin, rows, began)
+	return rows, nil
+}
+
+// begin opens a handler's transaction.
+func (f *leaseTx) begin(ctx context.Context, pin *pinned) (err error) {
+	pin.tx, err = pin.conn.Begin(ctx, f.s.handlerSettings()...)
+	return err
+}
+
+// takeFrom is like [prefetcher.take] for one row, and gives that row a transaction. If that fails, all waiting
+// rows are released, because another process may be able to start them.
+func (f *leaseTx) takeFrom(ctx context.Context, p *prefetcher) ([]*row, error) {
+	if !p.isActive() {
+		return nil, nil
+	}
+	pin, err := f.conns.acquire(ctx)
+	if err != nil {
+		p.releaseWith(nil)
+		return nil, err
+	}
+	rows, err := p.take(ctx, 1)
+	if len(rows) == 0 {
+		f.conns.release(pin)
+		return nil, err
+	}
+	call, cancel := f.s.callContext(ctx)
+	defer cancel()
+	if err = f.begin(call, pin); err == nil {
+		err = f.conns.adopt(pin, rows)
+	}
+	if err != nil {
+		f.conns.release(pin)
+		p.releaseWith(rows)
+		return nil, err
+	}
 	return rows, nil
 }
 
@@ -127,7 +168,7 @@ func (f *leaseTx) settle(ctx context.Context, jobs []job) {
 func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
 	s := f.s
 	pin := j.row.pinned
-	if !pin.reclaim() {
+	if pin == nil || !pin.reclaim() { // a prefetched row has no connection yet
 		return true
 	}
 	if err := pin.lock(ctx); err != nil {
@@ -197,8 +238,11 @@ func (f *leaseTx) deferRow(ctx context.Context, j *job, why error) {
 // freed rolls back and returns the connection of a row whose lease was lost. Such a row is never
 // settled.
 func (f *leaseTx) freed(r *row) {
-	f.conns.freed(r)
 	pin := r.pinned
+	if pin == nil { // it was only prefetched
+		return
+	}
+	f.conns.freed(r)
 	if !pin.reclaim() {
 		return // returned when the handler finishes
 	}

@@ -272,8 +272,8 @@ func (q *Queue) checkClaimAhead(r settle.Registration, transactional bool) error
 	running := r.Workers * r.Batch
 	switch {
 	case ahead == 0:
-	case transactional:
-		return schema.ConfigError(q.Name, "ClaimAhead", "each waiting row would hold a transaction", "remove ClaimAhead, or use Handle instead of HandleTx")
+	case transactional && q.DB.OneWriter:
+		return schema.ConfigError(q.Name, "ClaimAhead", "a handler's transaction blocks the only writer, so waiting rows could not be renewed or released", "remove ClaimAhead, or use Handle instead of HandleTx")
 	case !r.DefaultPrefetch && ahead > r.Prefetch-running:
 		return schema.ConfigError(q.Name, "ClaimAhead", fmt.Sprintf("%d waiting and %d running rows exceed the prefetch of %d", ahead, running, r.Prefetch), "raise Options.Prefetch, or lower ClaimAhead")
 	}

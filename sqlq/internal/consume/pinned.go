@@ -108,8 +108,9 @@ type pinnedSet struct {
 	slots chan struct{} // one token per acquired connection
 	lost  func(*pinned) // tells the form that rows are no longer held; may be nil
 
-	mu   sync.Mutex // guards open and the marked fields of pinned
-	open map[*pinned]struct{}
+	mu     sync.Mutex // guards the fields below, and the marked fields of pinned
+	open   map[*pinned]struct{}
+	closed bool // killAll was called
 }
 
 func newPinnedSet(s *session, room int) *pinnedSet {
@@ -141,16 +142,37 @@ func (f *pinnedSet) acquire(ctx context.Context) (*pinned, error) {
 
 // assign keeps the connection for rows that were claimed at the given time.
 func (f *pinnedSet) assign(pin *pinned, rows []*row, at time.Duration) {
+	f.mu.Lock()
+	f.keep(pin, rows)
+	f.mu.Unlock()
+	f.s.track(rows, at)
+}
+
+// adopt is like assign for rows that are already in flight. If Close has begun to free those, nothing would return
+// the connection later, so adopt kills it and fails.
+func (f *pinnedSet) adopt(pin *pinned, rows []*row) error {
+	f.mu.Lock()
+	closed := f.closed
+	if !closed {
+		f.keep(pin, rows)
+	}
+	f.mu.Unlock()
+	if closed {
+		pin.conn.Kill()
+		return errEnded
+	}
+	return nil
+}
+
+// keep dedicates the connection to rows. The caller holds mu.
+func (f *pinnedSet) keep(pin *pinned, rows []*row) {
 	for _, r := range rows {
 		r.pinned = pin
 	}
-	f.mu.Lock()
 	pin.rows = rows
 	pin.inWork = len(rows)
 	pin.since = time.Now()
 	f.open[pin] = struct{}{}
-	f.mu.Unlock()
-	f.s.track(rows, at)
 }
 
 // release returns the connection to the pool. The caller holds the token if the connection is
@@ -332,6 +354,9 @@ func (f *pinnedSet) killAll() {
 	if f == nil {
 		return
 	}
+	f.mu.Lock()
+	f.closed = true
+	f.mu.Unlock()
 	for _, pin := range f.all() {
 		if pin.reclaim() {
 			pin.token <- struct{}{} // held only briefly

@@ -45,7 +45,7 @@ type row struct {
 	handler    *database.HandlerContext // set by the handler that has its transaction, and read by an ack
 	dbLock     any                      // its advisory lock in the database; guarded by advisoryLock.mu
 	holdsBack  bool                     // it is counted in prefetcher.suspects; guarded by prefetcher.mu
-	prefetched atomic.Bool              // the prefetcher has claimed it, and Receive has not taken it
+	prefetched atomic.Bool              // the prefetcher has claimed it, and Receive has not returned it
 	progressed atomic.Bool              // see [row.NoteProgress]
 	usesSteps  atomic.Bool              // its handler has called a step or a wait
 	synced     bool                     // SyncClaim was called; only its worker uses this

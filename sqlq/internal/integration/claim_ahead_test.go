@@ -55,7 +55,7 @@ func TestClaimAhead_RejectsUnsupportedSettings(t *testing.T) {
 	}
 	inTx, _ := engine.Transactional[*sql.Tx](queue(1, sqlq.Lease{}), engine.TxRules{}, nil, nil)
 	for reason, source := range map[string]settle.Source{
-		"negative": queue(-1, sqlq.Lease{}), "Lease form": queue(1, sqlq.AdvisoryLock{}), "prefetch of 8": queue(5, sqlq.Lease{}), "transaction": inTx,
+		"negative": queue(-1, sqlq.Lease{}), "Lease form": queue(1, sqlq.AdvisoryLock{}), "prefetch of 8": queue(5, sqlq.Lease{}), "only writer": inTx,
 	} {
 		err := sqltest.OpenError(t, source, settle.Registration{Workers: 4, Prefetch: 8})
 		assert.Equal(t, "ClaimAhead", err.Setting)

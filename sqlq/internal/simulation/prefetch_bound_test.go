@@ -174,7 +174,7 @@ func TestPrefetch_AtItsBoundSpendsNoAttemptOfWaitingJobs(t *testing.T) {
 	toBound := func(table *sqlq.Table) { table.ClaimAhead = mostWaiting }
 	for name, interrupt := range interruptions[*postgres.Queue]() {
 		t.Run("PostgreSQL/"+name, func(t *testing.T) {
-			farPostgres(t, postgres.Options{}, toBound, func(_ *testing.T, f *farQueue[*postgres.Queue]) { interrupt(reachBound(f)) })
+			eachHandler(t, postgres.Options{}, toBound, func(_ *testing.T, f *farQueue[*postgres.Queue]) { interrupt(reachBound(f)) })
 		})
 	}
 	for name, interrupt := range interruptions[*mysql.Queue]() {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -39,6 +40,8 @@ var (
 	onceJob    = job.Define[int]("once", job.MaxAttempts(1))
 	patientJob = job.Define[int]("patient", job.MaxAttempts(5))
 	futureJob  = job.Define[int]("future", job.MaxAttempts(1)) // no process handles it
+
+	handledJobs = []*job.Type[int]{plannedJob, onceJob, patientJob}
 )
 
 // A farQueue is a queue whose jobs record their starts. The first process is far from the database.
@@ -51,9 +54,14 @@ type farQueue[Q queue] struct {
 	length   func(n int) time.Duration // of the nth start; concurrent claims can reorder the jobs
 	cut      *atomic.Bool              // disconnects the first process from the database
 	fails    func(n int) bool          // whether the nth start fails; may be nil
+	dbs      [2]app.DB[Q]              // by process
 	apps     [2]*app.App[Q]            // by process
 	consumed [2]Q                      // by process
 	rowIDs   map[int]string            // by job
+
+	inTx      bool                  // the handlers are transactional, and write to the table effects
+	queueTx   txConsumer[Q]         // consumes the queue if inTx is set
+	configure func(*pgxpool.Config) // changes the first process's pool on PostgreSQL; may be nil
 
 	mu     sync.Mutex // guards starts
 	starts []run
@@ -88,8 +96,12 @@ func farPostgres(t *testing.T, o postgres.Options, change func(*sqlq.Table), tes
 				conn, err := dial(ctx, network, address)
 				return cuttableConn{conn, f.cut}, err
 			}
+			if f.configure != nil {
+				f.configure(config)
+			}
 			return wrapWith(t, config, o)
 		})
+		f.queueTx = postgresTx
 		test(t, f)
 	})
 }
@@ -110,6 +122,7 @@ func farMySQL(t *testing.T, change func(*sqlq.Table), test func(*testing.T, *far
 			}
 			return d.open(t, fakeclock.Fault{})
 		})
+		f.queueTx = mysqlTx
 		test(t, f)
 	})
 }
@@ -140,21 +153,27 @@ func (f *farQueue[Q]) enqueue(kind *job.Type[int], from, to int, options ...job.
 func (f *farQueue[Q]) serve(process int, options ...app.Option) (stop func()) {
 	config := f.config
 	config.Logger = f.history.logger(process)
-	a := app.New(f.open(process == 0), config)
+	f.dbs[process] = f.open(process == 0)
+	a := app.New(f.dbs[process], config)
 	f.apps[process] = a
-	for _, kind := range []*job.Type[int]{plannedJob, onceJob, patientJob} {
-		kind.Work(a.Router, func(ctx context.Context, n int, d *settle.Delivery) error {
-			f.mu.Lock()
-			f.starts = append(f.starts, run{job: n, process: process, attempt: d.Attempt, began: f.now()})
-			nth := len(f.starts) - 1
-			f.mu.Unlock()
-			if err := sleep(ctx, f.length(nth)); err != nil || f.fails == nil || !f.fails(nth) {
-				return err
-			}
-			return assert.AnError
-		})
+	work := func(ctx context.Context, n int, d *settle.Delivery) error {
+		f.mu.Lock()
+		f.starts = append(f.starts, run{job: n, process: process, attempt: d.Attempt, began: f.now()})
+		nth := len(f.starts) - 1
+		f.mu.Unlock()
+		if err := sleep(ctx, f.length(nth)); err != nil || f.fails == nil || !f.fails(nth) {
+			return err
+		}
+		return assert.AnError
 	}
-	f.consumed[process] = a.Queue(queueName, farWorkers, options...)
+	if f.inTx {
+		f.consumed[process] = f.queueTx(a, work, options)
+	} else {
+		for _, kind := range handledJobs {
+			kind.Work(a.Router, work)
+		}
+		f.consumed[process] = a.Queue(queueName, farWorkers, options...)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -285,7 +304,7 @@ func TestPrefetch_LeavesWaitingJobsToAnIdleReplica(t *testing.T) {
 	t.Parallel()
 	for notify, limit := range map[bool]time.Duration{true: 100 * time.Millisecond, false: 600 * time.Millisecond} {
 		t.Run(fmt.Sprint("Notify ", notify), func(t *testing.T) {
-			farPostgres(t, postgres.Options{Notify: notify}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+			eachHandler(t, postgres.Options{Notify: notify}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 				const behind = farWorkers / 2
 				f.blockAfterWarmUp(shortJob)
 				f.enqueue(plannedJob, 0, warmUp+farWorkers+behind)
@@ -368,7 +387,7 @@ func TestPrefetch_HoldsRowsOnlyWhereItIsSafeAndUseful(t *testing.T) {
 }
 
 func TestPrefetch_LeavesAnExplicitClaimAheadAlone(t *testing.T) {
-	farPostgres(t, postgres.Options{}, func(table *sqlq.Table) { table.ClaimAhead = 3 }, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+	eachHandler(t, postgres.Options{}, func(table *sqlq.Table) { table.ClaimAhead = 3 }, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 		f.blockAfterWarmUp(shortJob)
 		f.enqueue(plannedJob, 0, warmUp+3*farWorkers)
 		f.serve(0)
@@ -414,7 +433,7 @@ func TestPrefetch_SizesClaimsByTheRateOfJobs(t *testing.T) {
 }
 
 func TestPrefetch_ShutdownReleasesWaitingJobs(t *testing.T) {
-	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+	eachHandler(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 		const jobs = warmUp + 2*farWorkers
 		f.blockAfterWarmUp(shortJob)
 		f.enqueue(plannedJob, 0, jobs)
@@ -432,7 +451,7 @@ func TestPrefetch_ShutdownReleasesWaitingJobs(t *testing.T) {
 }
 
 func TestPrefetch_CrashSpendsNoAttemptOfWaitingJobs(t *testing.T) {
-	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+	eachHandler(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 		const jobs = warmUp + 2*farWorkers
 		f.blockAfterWarmUp(shortJob)
 		f.enqueue(plannedJob, 0, jobs)
@@ -560,7 +579,7 @@ func TestPrefetch_DoesNotStartAJobThatExpiresWhileItWaits(t *testing.T) {
 }
 
 func TestPrefetch_PauseReleasesWaitingJobs(t *testing.T) {
-	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+	eachHandler(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 		waiting, unblock := f.holdWaiting()
 		time.AfterFunc(roundTrip, unblock)
 		sub := f.apps[0].Runtime.Subscriptions()[0]
@@ -602,7 +621,7 @@ func TestPrefetch_KeepsTheRate(t *testing.T) {
 }
 
 func TestPrefetch_KeepsASharedLimit(t *testing.T) {
-	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+	eachHandler(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 		const limit, jobs = farWorkers - 2, 3 * warmUp
 		f.length = func(int) time.Duration { return shortJob }
 		f.enqueue(plannedJob, 0, jobs)
@@ -619,7 +638,7 @@ func TestPrefetch_KeepsASharedLimit(t *testing.T) {
 
 // The jobs of a crashed process may crash the next one too.
 func TestPrefetch_LeavesInterruptedJobsToIdleWorkers(t *testing.T) {
-	farPostgres(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
+	eachHandler(t, postgres.Options{}, nil, func(t *testing.T, f *farQueue[*postgres.Queue]) {
 		const last = warmUp + farWorkers
 		f.blockAfterWarmUp(shortJob)
 		f.enqueue(plannedJob, 0, last+farWorkers)
