@@ -217,6 +217,23 @@ func TestWaits_CostFewCommitsAndNoTimer(t *testing.T) {
 	}
 }
 
+func TestSignal_WakesAJobThatWasJustReleasedWithoutATimer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := meteredFlows(t, time.Hour)
+		var sent time.Time
+		id := f.enqueue("waits", func(ctx context.Context, d *settle.Delivery) (string, error) {
+			if _, err := awaitsApproval(days)(ctx, d); err != nil {
+				sent = time.Now()
+				f.send(job.RowID(ctx), "yes")
+				time.Sleep(time.Millisecond)
+				return "", err
+			}
+			return time.Since(sent).String(), nil
+		})
+		assert.Equal(t, "1ms", f.result(id))
+	})
+}
+
 func TestBatchService_SendsLittleWhileNothingChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, meter := meteredFlows(t, 500*time.Millisecond)

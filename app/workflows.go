@@ -27,7 +27,7 @@ const (
 	maxWakingPause  = time.Second           // the longest pause if the job may need the signal to wake it
 	maxPushPause    = 30 * time.Second      // the longest pause if the job may begin to wait without reading its signals
 	maxSignalPause  = time.Hour
-	// keepSignals is how long a delivered signal keeps its row. Its job has a copy of the value.
+	// keepSignals is how long an acked signal keeps its row. Its job has an equal value.
 	keepSignals = time.Hour
 )
 
@@ -49,7 +49,7 @@ func (h workflowHost[Q]) Accept(receiver workflow.Receiver) {
 		var progress workflow.Progress
 		signal, err := receiver.Read(signal)
 		if err == nil {
-			progress, err = engine.DeliverSignal(ctx, table, signal)
+			progress, err = deliverSignal(ctx, table, signal, d.Snoozes == 0)
 		}
 		switch {
 		case err == nil && progress == workflow.Received:
@@ -73,6 +73,25 @@ func (h workflowHost[Q]) Accept(receiver workflow.Receiver) {
 	a.addQueue(q, signalWorkers, defaultTimeout, options, handler, func(o settle.Options) *settle.Subscription {
 		return a.Runtime.Handle(q, handler, o)
 	})
+}
+
+// deliverSignal delivers a signal. If a worker holds the job of a fresh one, the job is often just about to wait for it.
+// The delivery is then repeated as soon as this process has released the job, which is faster and cheaper than a snooze.
+func deliverSignal(ctx context.Context, table *engine.Queue, signal workflow.Signal, isFresh bool) (workflow.Progress, error) {
+	released, stop := workflow.WatchEnd(workflow.JobRef{DB: table.Database(), Table: table.Table().Name, ID: signal.Job, Run: true})
+	defer stop()
+	progress, err := engine.DeliverSignal(ctx, table, signal)
+	if err != nil || !isFresh || progress < workflow.JobRuns {
+		return progress, err
+	}
+	select {
+	case <-released:
+	case <-time.After(runningJobPause):
+		if progress == workflow.JobRuns {
+			return progress, nil
+		}
+	}
+	return engine.DeliverSignal(ctx, table, signal)
 }
 
 // signalPause returns how long an unread signal is snoozed.

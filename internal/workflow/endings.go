@@ -5,13 +5,15 @@ import (
 	"sync/atomic"
 )
 
-// This file reports the end of a job to those who wait for it in the same process. A notice is only a hint: a waiter
+// This file reports the end of a job, or of its run, to those who wait for it in the same process. A notice is only a hint: a waiter
 // reads the job to be sure, and polls for what other processes do.
 
 // JobRef identifies a job within a process.
 type JobRef struct {
 	DB        any // an *engine.Database
 	Table, ID string
+	// Run refers to the job's current run instead, which ends when its worker releases the unfinished job.
+	Run bool
 }
 
 var endings struct {

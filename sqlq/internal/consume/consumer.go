@@ -330,7 +330,7 @@ func (s *consumer) wake(jobs []job) {
 }
 
 // announceSettlement tells the batch service that a committed settlement has ended a member, or has released a job
-// that may be a parent. It reports the end of any job to the callers of job.Wait.
+// that may be a parent. It reports the end of any job to the callers of job.Wait, and a release to the job's signals.
 func (s *consumer) announceSettlement(j *job) {
 	switch j.s.Verdict.Action {
 	case settle.ActionAck, settle.ActionEvent, settle.ActionDrop, settle.ActionDeadLetter:
@@ -343,6 +343,9 @@ func (s *consumer) announceSettlement(j *job) {
 	case settle.ActionRetry, settle.ActionRelease, settle.ActionSnooze:
 		if j.row.usesSteps.Load() {
 			database.AnnounceBatch(s.queue.DB, s.layout.Name, database.BatchNotice{Released: schema.IDText(j.row.id)})
+			run := j.row.jobRef()
+			run.Run = true
+			workflow.AnnounceEnd(run)
 		}
 	}
 }
