@@ -127,6 +127,8 @@ func withOrders(prepare func(context.Context, int) (run, error)) func(context.Co
 
 func settleTransactions(ctx context.Context, t *queueTable, n int) error {
 	received := startClock(ctx)
+	options := jobOptions(txWorkers)
+	options.MaxCrashes = 3 // as in the app; only then are jobs claimed ahead
 	return untilAcknowledged(n, func(rt *settle.Runtime) {
 		postgres.HandleTx(rt, t.queue.(*postgres.Queue), func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 			received()
@@ -134,7 +136,7 @@ func settleTransactions(ctx context.Context, t *queueTable, n int) error {
 				return settle.Retry(err)
 			}
 			return settle.Ack()
-		}, jobOptions(txWorkers))
+		}, options)
 	}, nil).do(ctx)
 }
 
