@@ -75,8 +75,9 @@ func (h workflowHost[Q]) Accept(receiver workflow.Receiver) {
 	})
 }
 
-// deliverSignal delivers a signal. If a worker holds the job of a fresh one, the job is often just about to wait for it.
-// The delivery is then repeated as soon as this process has released the job, which is faster and cheaper than a snooze.
+// deliverSignal delivers a signal. If a worker holds the job of a fresh one, the job is often just about to
+// wait for it. The delivery is then repeated as soon as this process has released the job, which is faster
+// and cheaper than a snooze.
 func deliverSignal(ctx context.Context, table *engine.Queue, signal workflow.Signal, isFresh bool) (workflow.Progress, error) {
 	released, stop := workflow.WatchEnd(workflow.JobRef{DB: table.Database(), Table: table.Table().Name, ID: signal.Job, Run: true})
 	defer stop()

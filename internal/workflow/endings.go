@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// This file reports the end of a job, or of its run, to those who wait for it in the same process. A notice is only a hint: a waiter
-// reads the job to be sure, and polls for what other processes do.
+// This file reports the end of a job, or of its run, to those who wait for it in the same process. A notice
+// is only a hint: a waiter reads the job to be sure, and polls for what other processes do.
 
 // JobRef identifies a job within a process.
 type JobRef struct {
