@@ -90,7 +90,7 @@ func (f fixture) testWorkflows(t *testing.T, mode string) {
 		}
 	}
 	for _, name := range []string{"early signal", "delivered signal", "undelivered signal"} {
-		require.NoError(t, approval.Send(ctx, flows, ids[name], "the first value must win"), name)
+		require.ErrorIs(t, approval.Send(ctx, flows, ids[name], "the first value must win"), job.ErrSignalConflict, name)
 	}
 	assert.ErrorIs(t, approval.For("1").Send(ctx, flows, ids["second round"], "late"), job.ErrSignalTooLate)
 	require.NoError(t, flows.Resume(ctx, ids["dead"]))

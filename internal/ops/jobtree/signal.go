@@ -168,6 +168,16 @@ func (r Reader) accepts(ctx context.Context, job *sqlq.Job, s workflow.Signal) e
 	if err := s.Check(); err != nil {
 		return err
 	}
+	// The job may read a signal at any moment, so its steps are read after the unread signals.
+	page, err := r.Jobs.WithQueue(workflow.SignalQueue(s.Name)).Jobs(ctx, sqlq.JobQuery{State: sqlq.JobUnfinished, Key: job.ID, Limit: maxCompared})
+	if err != nil {
+		return err
+	}
+	current, err := r.Jobs.(workflow.Table).Get(ctx, job.ID)
+	if err != nil {
+		return err
+	}
+	job = &sqlq.Job{Info: current}
 	log, err := steplog.Parse(job.Steps)
 	if err == nil {
 		log, err = s.LookUp(ctx, workflow.StepRowsOf(r.Jobs), job.ID, log)
@@ -181,7 +191,6 @@ func (r Reader) accepts(ctx context.Context, job *sqlq.Job, s workflow.Signal) e
 	case !isNew:
 		return ErrRepeated
 	}
-	page, err := r.Jobs.WithQueue(workflow.SignalQueue(s.Name)).Jobs(ctx, sqlq.JobQuery{State: sqlq.JobUnfinished, Key: job.ID, Limit: maxCompared})
 	for _, row := range page.Jobs {
 		unread := workflow.SignalOf(s.Name, row.Message)
 		unread.Inserted = row.Published
@@ -194,7 +203,7 @@ func (r Reader) accepts(ctx context.Context, job *sqlq.Job, s workflow.Signal) e
 			return settle.Permanent(steplog.ErrConflict)
 		}
 	}
-	return err
+	return nil
 }
 
 // Send sends a signal that has passed [Reader.Prepare].
