@@ -158,6 +158,7 @@ func Parse(stored []byte) (Log, error) {
 	}
 	l := Log{Header: c.Header, Rows: s.Rows}
 	l.Version = s.Version
+	l.Entries = s.Entries[:0] // Add filters them in place
 	l.Add(s.Entries...)
 	for _, name := range slices.Sorted(maps.Keys(c.Begun)) {
 		if scope := c.Begun[name]; scope == retiredScope {

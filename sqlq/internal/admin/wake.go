@@ -71,7 +71,8 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 	asked := time.Now()
 	keys := l.ParseIDs(ids)
 	found := make(waiters, len(keys))
-	err := j.readByID(ctx, tx, keys, fields, skipLocked, func(rows driver.Rows) error {
+	isLocked := true
+	scan := func(rows driver.Rows) error {
 		w := new(waiter)
 		var isHeld, isMarked int
 		var state sqlq.State
@@ -82,10 +83,10 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 			return err
 		}
 		found[schema.IDText(w.id)] = w
-		w.isCancelled = state == sqlq.StateCompleted && final.String == string(sqlq.FinalCancelled)
-		if isHeld == 1 {
+		w.isCancelled = isLocked && state == sqlq.StateCompleted && final.String == string(sqlq.FinalCancelled)
+		if isHeld == 1 || !isLocked {
 			w.err = sqlq.ErrInFlight
-			w.isClaimed = true
+			w.isClaimed = isHeld == 1
 			w.heldSteps = steps.String
 			return nil
 		}
@@ -102,17 +103,14 @@ func (j *jobs) lockWaiters(ctx context.Context, tx driver.Execer, ids []string) 
 			w.err = settle.Permanent(w.err)
 		}
 		return nil
-	})
-	skipped := slices.DeleteFunc(keys, func(key any) bool { return found[schema.IDText(key)] != nil })
-	if err != nil {
+	}
+	// A claimed job is not locked, because its next step would have to wait for this commit.
+	if err := j.readByID(ctx, tx, keys, fields, rowLock(" AND "+flag(claimed)+" = 0")+skipLocked, scan); err != nil {
 		return nil, err
 	}
-	return found, j.readByID(ctx, tx, skipped, fields[:1], noLock, func(rows driver.Rows) error {
-		w := &waiter{err: sqlq.ErrInFlight}
-		err := rows.Scan(&w.id)
-		found[schema.IDText(w.id)] = w
-		return err
-	})
+	isLocked = false
+	skipped := slices.DeleteFunc(keys, func(key any) bool { return found[schema.IDText(key)] != nil })
+	return found, j.readByID(ctx, tx, skipped, fields, noLock, scan)
 }
 
 // of returns the waiter for an id that was passed to lockWaiters. The id must be spelled as the table spells
