@@ -84,7 +84,7 @@ type tab struct {
 	t *testing.T
 
 	consoleErrors []string // read only after the tab is closed
-	missing       bool     // the test expects a 404, which the console logs as an error
+	missing       bool     // the test expects a status such as 404, which the console logs as an error
 }
 
 func newTab(t *testing.T) *tab {

@@ -50,17 +50,18 @@ func TestPictures(t *testing.T) {
 	views["workers"] = server.URL + "?view=workers"
 	views["history"] = server.URL + "?view=history"
 	views["job"] = server.URL + "?view=job"
+	views["workflow"], _ = openCheckout(t)
 	require.NoError(t, os.MkdirAll(folder, 0o755))
 	tab := newTab(t)
 	tab.emulate("light", 1100)
-	for _, name := range []string{"queues", "workers", "history", "all-causes", "jobs", "job", "letters", "control"} {
+	for _, name := range []string{"queues", "workers", "history", "all-causes", "jobs", "job", "workflow", "letters", "control"} {
 		tab.do(chromedp.Navigate(views[name]))
 		tab.run(`document.querySelector(".process").textContent = "shop-1, up for 1 h"`)
 		tab.run(`document.querySelectorAll(".alerts span").forEach(e => e.innerHTML = e.innerHTML.replace(/by \S+ \(pid/, "by shop-1 (pid"))`)
 		switch name {
 		case "jobs":
 			tab.run(`[1, 2].forEach(i => document.querySelectorAll("[name=pick]")[i].click())`)
-		case "job":
+		case "job", "workflow":
 			tab.run(`document.querySelectorAll("[data-label=Worker]").forEach(e => e.textContent = "shop-1")`)
 			tab.run(`document.querySelectorAll("dd").forEach(e => e.innerHTML = e.innerHTML.replace(/ on \S+:\d+/, " on shop-1"))`)
 		case "workers": // all of them ran in this process
