@@ -9,12 +9,16 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
 func TestJobsDelete_CoversEveryStateButRunning(t *testing.T) {
 	eachSite(t, func(t *testing.T, s *site) {
-		c := sqltest.Open(t, s.orders, settle.Registration{MaxAttempts: 5, DeadLetter: "orders.dead"})
+		table := s.orders.Table()
+		table.Form = sqlq.Lease{For: time.Hour} // a renewal would change the running job's row
+		c := sqltest.Open(t, engine.NewQueue(s.orders.Database(), table), settle.Registration{MaxAttempts: 5, DeadLetter: "orders.dead"})
 		for _, key := range []string{"ann", "bob"} {
 			for _, action := range []settle.Action{settle.ActionAck, settle.ActionDeadLetter} {
 				s.enqueue(s.orders, 1, settle.Message{Key: key})

@@ -51,9 +51,9 @@ func TestCheckout_FollowsTheEarliestEvent(t *testing.T) {
 		events  []func(*jobtest.Runner)
 		unread  []string
 	}{
-		"paid and shipped as parcel-7":                             {"1 Main Street", []func(*jobtest.Runner){pay, cancel}, []string{"order.cancelled"}},
-		"cancelled: too slow":                                      {"1 Main Street", []func(*jobtest.Runner){cancel, pay}, []string{"order.paid"}},
-		"not paid in time":                                         {"1 Main Street", []func(*jobtest.Runner){expire, pay}, []string{"order.paid"}},
+		"paid and shipped as parcel-7": {"1 Main Street", []func(*jobtest.Runner){pay, cancel}, []string{"order.cancelled"}},
+		"cancelled: too slow":          {"1 Main Street", []func(*jobtest.Runner){cancel, pay}, []string{"order.paid"}},
+		"not paid in time":             {"1 Main Street", []func(*jobtest.Runner){expire, pay}, []string{"order.paid"}},
 		"refunded 100 cents: the carrier has rejected the address": {"", []func(*jobtest.Runner){pay}, nil},
 	} {
 		r := jobtest.NewRunner(t, router.Handler(), Checkout, Order{Number: "7", Address: test.address})
