@@ -17,10 +17,11 @@ import (
 // This file is the one wait for signals and messages. It reads the job's unread rows, and deletes the earliest in the
 // commit that stores its value.
 
+// forever is app.Forever.
+const forever time.Duration = -1
+
 const (
-	// forever is app.Forever.
-	forever  time.Duration = -1
-	maxCases               = 100
+	maxCases = 100
 	// longestWait is how long a job is snoozed at most for a signal, because a table cannot store every time.
 	longestWait = 365 * 24 * time.Hour
 )

@@ -110,7 +110,7 @@ func (p *parent) Renew(ctx context.Context, old string, children []workflow.Chil
 	})
 }
 
-// revivals returns how the selected children of a batch run again. It reads them anew, because an operator may have
+// revivals returns how the selected children of a batch run again. It reads them again, because an operator may have
 // let one use its only attempt while the parent was running.
 func (p *parent) revivals(ctx context.Context, s *store, tx engine.Execer, batch string, children []workflow.Child) (all []admin.Ended, err error) {
 	selected := make(map[string]bool)
