@@ -61,8 +61,8 @@ func fleetLoads() []fleetLoad {
 	limited := service("limit", "The same, with a limit of 97 connections", pg, 50, settleLibrary, riverLibrary)
 	limited.connLimit = defaultConnLimit
 
-	locked := service("lock", "The same, through a table lock of 10 s and three more replicas", pg, 50,
-		settleLibrary, riverLibrary, river16Library)
+	// River is omitted, because its run does not complete within runLimit after so long a lock.
+	locked := service("lock", "The same, through a table lock of 10 s and three more replicas", pg, 50, settleLibrary)
 	locked.connLimit = defaultConnLimit
 
 	lockedMySQL := service("lock-mysql", "The same on MySQL, with a limit of 151 connections", mysqlDatabase, 50, settleLibrary)

@@ -13,7 +13,7 @@ func TestPage_OpensWithTheFleet(t *testing.T) {
 	ordinary.keep(settleLibrary, figureP99, 12)
 	storePart(t, dir, "ordinary-postgres-2", "", figures.Part{Series: ordinary.series})
 	s := sheet{measurement: "lock"}
-	for i, library := range []string{settleLibrary, pollingLibrary, riverLibrary, river16Library} {
+	for i, library := range []string{settleLibrary, pollingLibrary, riverLibrary, "River with pools of 16"} {
 		s.keep(library, figureFailed, float64(i))
 	}
 	s.keep(settleLibrary, figureRestarts, 1200)

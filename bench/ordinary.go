@@ -31,10 +31,9 @@ const (
 	settleLibrary  = "settle"
 	pollingLibrary = "settle without Notify"
 	riverLibrary   = "River"
-	river16Library = "River with pools of 16"
 )
 
-func isRiver(library string) bool { return library == riverLibrary || library == river16Library }
+func isRiver(library string) bool { return library == riverLibrary }
 
 // ordinaryLoad is one variant of the load.
 type ordinaryLoad struct {

@@ -160,7 +160,7 @@ func (r replica) startRiver(ctx context.Context, dsn string) (*jobClient, error)
 			config.Queues[queueName(i)] = river.QueueConfig{MaxWorkers: presetWorkers}
 		}
 	}
-	if !r.works || r.library == river16Library {
+	if !r.works {
 		poolConfig.MaxConns = postgresConns // pgx's default of 4 cannot enqueue the highest rate
 	}
 	pool, err := pgxpool.NewWithConfig(ctx, poolConfig)
