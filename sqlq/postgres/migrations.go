@@ -164,11 +164,11 @@ func do(code string) string {
 }
 
 // CompressQuickly selects lz4, with which storing 20 kB takes a seventh of the time that pglz needs. PostgreSQL 13
-// cannot parse that statement, and some builds lack the method.
+// cannot parse that statement, and some builds lack the method. The statement tries it, because
+// pg_settings may be hidden.
 func (d dialect) CompressQuickly(t *schema.Table, column string) string {
-	const hasLZ4 = "EXISTS (SELECT FROM pg_settings WHERE name = 'default_toast_compression' AND 'lz4' = ANY(enumvals))"
 	alter := fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET COMPRESSION lz4", schema.QuotedName(d, t.Schema, t.Name), quote(column))
-	return doIf(hasLZ4, "EXECUTE "+literal(alter))
+	return do("BEGIN EXECUTE " + literal(alter) + "; EXCEPTION WHEN syntax_error OR feature_not_supported THEN NULL; END")
 }
 
 // TuneForRecord sets the fill factor that Create gives a table with the job record. It applies to new
