@@ -137,6 +137,12 @@ func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.V
 // repeat it. It changes nothing if the job is in another state, or if anyone else has written its steps.
 func (st *stepStore) keepIfCancelled(ctx context.Context, w *steplog.Write) (kept bool, err error) {
 	s := st.r.sess
+	// Nothing repeats this write, and a slow database may have used up the caller's time limit already.
+	if st.r.standing() == inflight.Cancelled {
+		var cancel context.CancelFunc
+		ctx, cancel = st.Limit(context.WithoutCancel(ctx), database.CallTimeout)
+		defer cancel()
+	}
 	vs := s.valuesOf(st.r)
 	vs.Steps = schema.ValuesOfSteps(w)
 	changes, err := st.rowChangesOf(w)
