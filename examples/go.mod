@@ -13,10 +13,10 @@ require (
 	github.com/apache/pulsar-client-go v0.22.0
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/prometheus/client_golang v1.25.0
-	github.com/settlemq/settle v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/kafka v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/pulsar v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/settleotel v0.0.0-20270110052517-b5df2e065c84
+	github.com/settlemq/settle v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/kafka v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/pulsar v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/settleotel v0.0.0-20270110084548-8cba4334bc68
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.6
 	github.com/twmb/franz-go/pkg/kadm v1.20.2

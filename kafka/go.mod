@@ -5,7 +5,7 @@ go 1.27.0
 replace github.com/settlemq/settle => ../
 
 require (
-	github.com/settlemq/settle v0.0.0-20270110052517-b5df2e065c84
+	github.com/settlemq/settle v0.0.0-20270110084548-8cba4334bc68
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.6
 	github.com/twmb/franz-go/pkg/kadm v1.20.2

@@ -7,7 +7,7 @@ replace github.com/settlemq/settle => ../
 require (
 	github.com/apache/pulsar-client-go v0.22.0
 	github.com/prometheus/client_golang v1.25.0
-	github.com/settlemq/settle v0.0.0-20270110052517-b5df2e065c84
+	github.com/settlemq/settle v0.0.0-20270110084548-8cba4334bc68
 	github.com/stretchr/testify v1.12.1
 	go.uber.org/goleak v1.3.0
 	golang.org/x/sync v0.25.0

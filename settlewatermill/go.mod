@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.3
-	github.com/settlemq/settle v0.0.0-20270110052517-b5df2e065c84
+	github.com/settlemq/settle v0.0.0-20270110084548-8cba4334bc68
 	github.com/stretchr/testify v1.12.1
 )
 

@@ -7,9 +7,9 @@ require (
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/jedib0t/go-pretty/v6 v6.10.0
 	github.com/rabbitmq/amqp091-go v1.17.0
-	github.com/settlemq/settle v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/kafka v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/pulsar v0.0.0-20270110052517-b5df2e065c84
+	github.com/settlemq/settle v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/kafka v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/pulsar v0.0.0-20270110084548-8cba4334bc68
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.6
 	github.com/twmb/franz-go/pkg/kadm v1.20.2

@@ -7,7 +7,7 @@ replace github.com/settlemq/settle => ../../
 require (
 	entgo.io/ent v0.14.6
 	github.com/jmoiron/sqlx v1.4.0
-	github.com/settlemq/settle v0.0.0-20270110052517-b5df2e065c84
+	github.com/settlemq/settle v0.0.0-20270110084548-8cba4334bc68
 	github.com/stretchr/testify v1.12.1
 	github.com/uptrace/bun v1.3.0
 	github.com/uptrace/bun/dialect/pgdialect v1.3.0

@@ -32,11 +32,11 @@ require (
 	github.com/riverqueue/river v0.53.0
 	github.com/riverqueue/river/riverdriver/riverpgxv5 v0.53.0
 	github.com/riverqueue/river/rivertype v0.53.0
-	github.com/settlemq/settle v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/kafka v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/pulsar v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/settleotel v0.0.0-20270110052517-b5df2e065c84
-	github.com/settlemq/settle/settlewatermill v0.0.0-20270110052517-b5df2e065c84
+	github.com/settlemq/settle v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/kafka v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/pulsar v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/settleotel v0.0.0-20270110084548-8cba4334bc68
+	github.com/settlemq/settle/settlewatermill v0.0.0-20270110084548-8cba4334bc68
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.6
 	github.com/twmb/franz-go/pkg/kadm v1.20.2
